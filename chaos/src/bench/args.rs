@@ -50,10 +50,13 @@ pub struct BenchOptions {
     /// Make `restart` alternate between killing and pausing the replicas instead of shutting them down gracefully.
     #[arg(long, global = true)]
     pub abruptly: bool,
-    /// Run the replicas with this muxd binary, for example another version, instead of the built-in one. In `real-lnd`,
-    /// it also runs the proxies.
+    /// Run the replicas with this muxd binary, for example another version, instead of the built-in one. In `real-lnd`
+    /// and `receipts`, it also runs the proxies.
     #[arg(long, global = true, value_name = "PROGRAM")]
     pub muxd: Option<PathBuf>,
+    /// In `receipts`, encrypt the backup to this identity file. Needs `age` on the PATH, and --muxd to decrypt.
+    #[arg(long, global = true, value_name = "FILE", requires = "muxd")]
+    pub identity: Option<PathBuf>,
     /// Run a `muxd proxy` next to each simulated LND node.
     #[arg(long, global = true)]
     pub proxies: bool,

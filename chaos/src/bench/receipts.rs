@@ -9,11 +9,12 @@ use super::{
     throughput::LoadedCluster,
     usage::{CpuUsage, disk_bytes, peak_resident_bytes},
 };
-use crate::cluster::{Cluster, Process};
+use crate::cluster::{Cluster, Executable, Process};
 use crate::progress::ProgressLog;
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const WINDOW: usize = 64;
@@ -98,10 +99,13 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let journal_bytes = disk_bytes(&cluster.dir().join("journals"));
 
     progress.say(format!("receipts: restoring {restored} payments."));
-    let arguments = ["__muxd".to_owned()].into_iter().chain(cluster.restore_arguments(&backup, &[]));
-    let arguments: Vec<OsString> = arguments.map(Into::into).collect();
+    let (program, mut arguments) = (executable(options, &cluster)?, vec![OsString::from("__muxd")]);
+    let backup =
+        options.identity.as_ref().map_or(Ok(backup.clone()), |identity| encrypt(&backup, identity))?;
+    arguments.extend(cluster.restore_arguments(&backup, &[]).into_iter().map(Into::into));
+    arguments.extend(options.identity.iter().flat_map(|identity| ["--identity".into(), identity.into()]));
     let (began, mut restore_resident_bytes, logs) = (Instant::now(), 0, cluster.dir().join("logs"));
-    let mut restore = Process::start_in(&[], "restore", &cluster.options().executable, &arguments, &logs)?;
+    let mut restore = Process::start_in(&[], "restore", &program, &arguments, &logs)?;
     while restore.is_running() {
         restore_resident_bytes = peak_resident_bytes(restore.pid()).max(restore_resident_bytes);
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -110,6 +114,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     ensure!(restore.ended(setup::READY).await?.success(), "{}", std::fs::read_to_string(restore.log())?);
     cluster.restart_replica(0)?;
     setup::settled_everywhere(&cluster, restored).await?;
+    stop_proxies(&mut cluster).await?;
     Ok(ReceiptResults {
         runs,
         backed_up,
@@ -119,6 +124,25 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
         restore_s,
         restore_resident_bytes,
     })
+}
+
+/// Returns the executable of the proxies and the restore. A script removes `__muxd`, which only the test programs take.
+fn executable(options: &BenchOptions, cluster: &Cluster) -> Result<Executable> {
+    let Some(muxd) = &options.muxd else { return Ok(cluster.options().executable.clone()) };
+    let script = cluster.dir().join("muxd.sh");
+    if !script.exists() {
+        std::os::unix::fs::symlink(muxd.canonicalize()?, cluster.dir().join("muxd"))?;
+        std::fs::write(&script, "#!/bin/sh\nshift\nexec \"${0%.sh}\" \"$@\"\n")?;
+        std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+    }
+    Ok(Executable::at(script))
+}
+
+fn encrypt(backup: &Path, identity: &Path) -> Result<PathBuf> {
+    let (encrypted, mut age) = (backup.with_extension("age"), std::process::Command::new("age"));
+    age.args(["--encrypt", "--identity"]).arg(identity).arg("--output").args([&encrypted, backup]);
+    ensure!(age.status().context("cannot run age")?.success(), "age could not encrypt the backup");
+    Ok(encrypted)
 }
 
 /// Measures two clusters in turn, in short rounds, so that changes in the machine's speed affect both alike.
@@ -132,7 +156,18 @@ async fn compare(options: &BenchOptions, progress: &ProgressLog) -> Result<Vec<J
             runs.push(Box::pin(run(options, &mut clusters[usize::from(has_journals)], has_journals)).await?);
         }
     }
+    for cluster in &mut clusters {
+        stop_proxies(cluster).await?;
+    }
     Ok(runs)
+}
+
+/// The standby of a real `muxd` would outlive the benchmark.
+async fn stop_proxies(cluster: &mut Cluster) -> Result<()> {
+    for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
+        proxy.kill_all().await?;
+    }
+    Ok(())
 }
 
 async fn run(options: &BenchOptions, cluster: &mut Cluster, has_journals: bool) -> Result<JournalRun> {
@@ -152,9 +187,11 @@ async fn run(options: &BenchOptions, cluster: &mut Cluster, has_journals: bool) 
 
 async fn start(options: &BenchOptions, name: &str, has_journals: bool) -> Result<Cluster> {
     let mut cluster = setup::start(&BenchOptions { proxies: true, ..options.clone() }, name).await?;
+    let program = executable(options, &cluster)?;
     for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
         let section = format!("[journal]\nenabled = {has_journals}\ndir = \"journals/{}\"\n", proxy.name);
         std::fs::write(&proxy.config, std::fs::read_to_string(&proxy.config)? + &section)?;
+        proxy.executable = program.clone();
         proxy.restart().await?;
         proxy.wait_for_standby(setup::READY).await?;
     }
