@@ -18,7 +18,8 @@ def restore_from_recovery_file(old: Release, *overrides: str) -> Release:
     new = Release(namespace, "mux-b")
     new.values = old.values
     new.overrides = ["cluster.name=mux-b", *overrides]
-    new.helm("install", *new.chart_arguments("restore.enabled=true"))
+    arguments = new.chart_arguments("restore.enabled=true", "restore.replayUntil=2100-01-01T00:00:00Z")
+    new.helm("install", *arguments, "--wait", "--wait-for-jobs")
     assert namespace.wait_job("mux-b-restore")
     output = new.kubectl("logs", "job/mux-b-restore", "--container=restore")
     assert "Every proxy is fenced" in output and "WARNING" not in output, output
@@ -28,7 +29,7 @@ def restore_from_recovery_file(old: Release, *overrides: str) -> Release:
 
 
 def restore(old: Release, invoices: set[str], *overrides: str, source: Sequence[str] = ()) -> Release:
-    """Replaces a release without proxies with `mux-b`, which has one replica with a new id, and compares the invoices."""
+    """Replaces a release without proxies with `mux-b`, which has one replica, and compares the invoices."""
     namespace = old.namespace
     old.helm("uninstall", old.name)
     until("the old replicas have stopped", lambda: not old.pods())
@@ -38,7 +39,7 @@ def restore(old: Release, invoices: set[str], *overrides: str, source: Sequence[
 
     new = Release(namespace, "mux-b")
     new.values = old.values
-    new.overrides = ["cluster.name=mux-b", "cluster.replicaIds={11}", *overrides]
+    new.overrides = ["cluster.name=mux-b", *overrides]
     new.helm("install", *new.chart_arguments("restore.enabled=true", *source))
     assert namespace.wait_job("mux-b-restore")
     output = new.kubectl("logs", "job/mux-b-restore", "--container=restore")

@@ -10,6 +10,9 @@ from harness.sidecars import expose_sidecars, install_with_sidecars
 
 INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS = 0x400F
 
+# The procedure of 0.8.0 gave the restored replica a new id.
+NEW_ID = "cluster.replicaIds={11}"
+
 
 def wipe(release, *ordinals):
     release.kubectl("delete", "pvc", *(f"data-{release.name}-{ordinal}" for ordinal in ordinals))
@@ -44,7 +47,7 @@ def test_restore_from_a_backup(new_release):
     release.scale_pods(0)
     wipe(release, 0, 1, 2)
 
-    restored = restore(release, invoices, "backup.persistence.existingClaim=mux-backups")
+    restored = restore(release, invoices, NEW_ID, "backup.persistence.existingClaim=mux-backups")
     with payments(restored):
         restored.upgrade("replicas=3")
 
@@ -55,6 +58,8 @@ def test_restore_recovers_the_payments_since_the_backup_from_the_sidecars(new_re
     expose_sidecars(release)
     paid = [release.muxcli("invoice", "add", "2500sat")]
     release.upgrade("backup.enabled=true", once=["restore.dryRun=true"])
+    release.upgrade("backup.persistence.invoices=1000000", once=["restore.dryRun=true"])
+    assert release.kubectl.get("pvc", "mux-backups")["spec"]["resources"]["requests"]["storage"] == "20Gi"
     # A scheduled backup could include the payments.
     release.kubectl("patch", "cronjob", "mux-backup", "--patch", '{"spec": {"suspend": true}}')
     assert release.run_backup()
@@ -97,7 +102,7 @@ def test_restore_from_the_last_replica_and_replace_its_volume(new_release):
     assert_waiting_for_a_restore(release, "mux-1", "mux-2")
     save_last_backup(release, "mux-0")
 
-    restored = restore(release, invoices, source=["restore.fromClaim=data-mux-0"])
+    restored = restore(release, invoices, NEW_ID, source=["restore.fromClaim=data-mux-0"])
     with payments(restored):
         restored.upgrade("replicas=3")
         disable(restored, "mux-b-0")
