@@ -73,10 +73,13 @@ impl FaultPlan {
             all.into_iter().filter(|_| rng.random_bool(0.35) && !Disaster::delays_journal(seed)).collect();
         let journal =
             [NoProxy, FailingDisk, Lost, Unreachable].choose(rng).copied().filter(|_| rng.random_bool(0.35));
-        let journal = Disaster::loses_journal(seed)
-            .then_some(Lost)
-            .or(Disaster::delays_journal(seed).then_some(Unreachable))
-            .or(journal);
+        let journal = if Disaster::loses_journal(seed) {
+            Some(Lost)
+        } else if Disaster::delays_journal(seed) {
+            Some(Unreachable)
+        } else {
+            journal
+        };
         if journal == Some(NoProxy) {
             lnds[0].remove_proxy();
         }
