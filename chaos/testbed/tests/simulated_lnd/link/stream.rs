@@ -209,7 +209,8 @@ async fn a_resolved_forward_is_not_resumed_while_list_channels_hangs() {
     rig.lnd.set_flags(|flags| flags.lists_wait = Some(true));
     rig.lnd.replay(0);
     rig.lnd.add(forward());
-    until("one without a record is not held for ever", || lnd.actions() == [(1, ResumeModified)]).await;
+    until("one without a record is not held for ever", || !lnd.actions().is_empty()).await;
+    assert_eq!(lnd.actions(), [(1, ResumeModified)]);
     rig.lnd.resolve_answered();
     rig.lnd.set_flags(|flags| flags.lists_wait = Some(false));
     until("the other is answered late", || rig.lnd.actions() == [(0, Fail), (1, ResumeModified)]).await;
