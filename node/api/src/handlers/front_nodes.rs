@@ -68,7 +68,13 @@ pub(super) async fn add_front_node(
         return Err(ApiError::Precondition(why.into()).into());
     }
     let mut config = link_config(context, node, &request.alias, (policy, &access));
-    if !is_joined(&access) && own.is_none_or(|own| own.macaroon != config.macaroon) {
+    // The link of a node from an earlier version may already send this file there, without a check.
+    let effective = context.read_cluster(|state| context.definition.refresh(state));
+    let is_in_use = effective
+        .fronts
+        .get(&node)
+        .is_some_and(|now| now.macaroon == config.macaroon && now.endpoints == config.endpoints);
+    if !is_joined(&access) && !is_in_use && own.is_none_or(|own| own.macaroon != config.macaroon) {
         vet(context, &config.macaroon).await?;
     }
     if let Some(own) = own {
@@ -142,7 +148,8 @@ fn endpoints_of(own: &config::FrontNode) -> Vec<lnd::EndpointConfig> {
     own.endpoints.iter().map(endpoint).collect()
 }
 
-/// Refuses a macaroon file that the replicas must not send to an endpoint of the caller's choice.
+/// Refuses a macaroon file that the replicas must not send to an endpoint of the caller's choice. Each link checks
+/// its own replica's file again.
 async fn vet(context: &Context, file: &Path) -> Result<(), ApiError> {
     match context.wiring.lnd.macaroon(&added_path(file)).await {
         Err(error) if error.kind() == GuardedNet::REFUSED => {

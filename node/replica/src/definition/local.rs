@@ -19,9 +19,9 @@ pub enum Vetting {
     /// The transport cannot check it.
     #[default]
     Never,
-    /// After a restore by version 0.9.0 or later, because the path may come from a forged backup. An upgrade alone
-    /// thus cuts off no node.
-    AfterRestore,
+    /// Unless it was added below feature level 13, so that an upgrade cuts off no node. After a restore by version 0.9.0
+    /// or later, such a path is checked too, because it may come from a forged backup.
+    ExceptOldPaths,
     /// The state is that of a backup.
     Always,
 }

@@ -179,7 +179,9 @@ fn logged(
     let mut front = from_log(state.front_node(node)?, access, &local.dir);
     let is_vetted = match local.vetting {
         Vetting::Never => false,
-        Vetting::AfterRestore => state.parent_origin().is_some(),
+        Vetting::ExceptOldPaths => {
+            state.definition().checked_paths.contains(node) || state.parent_origin().is_some()
+        }
         Vetting::Always => true,
     };
     if is_vetted && !reference::is_joined(access) {

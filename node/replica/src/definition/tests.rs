@@ -279,13 +279,35 @@ fn a_marker_without_signed_terms_does_not_select_the_macaroon_of_an_initial_join
     assert!(reference::needs_join(&replica.effective().fronts[&NODE].macaroon));
 }
 
+fn add_by_path(address: &str) -> Command {
+    let JoinRequest { node, alias, policy, access, .. } = request(address, "A", false, false);
+    let access = FrontNodeAccess { macaroon: "/lnd/admin.macaroon".into(), ..access };
+    Command::PutFrontNodeAccess { node, alias, policy, access }
+}
+
+/// Returns a replica whose node was added by its path before an upgrade from version 0.8.0.
+fn upgraded() -> Replica {
+    let log = LocalConsensus::new(1, 1_000);
+    let local = LocalDefinition { vetting: Vetting::ExceptOldPaths, ..LocalDefinition::default() };
+    let replica = Replica { log, definition: Definition::new(local, key(1)) };
+    for command in [Command::raise_feature_level_to(12), add_by_path("a:1"), Command::raise_feature_level()] {
+        replica.log.commit(command, None);
+    }
+    replica
+}
+
+#[test]
+fn a_macaroon_path_of_an_older_version_is_checked_once_it_gets_another_endpoint() {
+    let replica = upgraded();
+    for (address, is_checked) in [("a:1", false), ("b:1", true), ("b:1", true), ("a:1", true)] {
+        replica.run(add_by_path(address));
+        assert_eq!(reference::added_file(&replica.effective().fronts[&NODE].macaroon).is_some(), is_checked);
+    }
+}
+
 #[test]
 fn a_logged_macaroon_path_is_checked_after_a_restore_but_not_after_one_by_an_older_version() {
-    let replica =
-        Replica::new(LocalDefinition { vetting: Vetting::AfterRestore, ..LocalDefinition::default() });
-    let JoinRequest { node, alias, policy, access, .. } = request("a:1", "A", false, false);
-    let access = FrontNodeAccess { macaroon: "/lnd/admin.macaroon".into(), ..access };
-    replica.run(Command::PutFrontNodeAccess { node, alias, policy, access });
+    let replica = upgraded();
     let is_checked = |state: &State| {
         reference::added_file(&replica.definition.refresh(state).fronts[&NODE].macaroon).is_some()
     };

@@ -18,15 +18,13 @@ use zeroize::Zeroizing;
 const SETUP_RECORD: &str = "setup.toml";
 
 /// A transport that refuses to read a paying macaroon or one of this cluster. From a path that an administrator chose, it
-/// reads only a macaroon that was provided for a link. Its refusals have the kind [`Self::REFUSED`].
+/// reads only a macaroon that can do no more than a link. Its refusals have the kind [`Self::REFUSED`].
 #[derive(Debug)]
 pub struct GuardedNet {
     net: Arc<dyn LndNet>,
     /// The macaroon files of the configured nodes.
     paying: Vec<PathBuf>,
     links: Vec<PathBuf>,
-    /// The directory of the configuration file.
-    dir: PathBuf,
     bakery: Bakery,
 }
 
@@ -37,7 +35,7 @@ impl GuardedNet {
     /// Guards `net`. `bakery` is the cluster's own.
     pub fn new(net: Arc<dyn LndNet>, local: &LocalDefinition, bakery: Bakery) -> Self {
         let links = local.fronts.iter().map(|front| front.macaroon.clone()).collect();
-        Self { net, paying: local.paying.values().cloned().collect(), links, dir: local.dir.clone(), bakery }
+        Self { net, paying: local.paying.values().cloned().collect(), links, bakery }
     }
 
     async fn read_all(&self, files: &[PathBuf]) -> Vec<Zeroizing<Vec<u8>>> {
@@ -65,21 +63,11 @@ impl GuardedNet {
         Ok(content)
     }
 
-    /// A file next to muxd.toml was copied there for a link. Any other must prove that it is a link's.
     async fn read_added(&self, file: &Path) -> io::Result<Vec<u8>> {
         if reference::is_stored(file) {
             return Err(refusal("this is not the path of a file"));
         }
-        let dir = file.parent().unwrap_or(file);
-        let absolute = |dir: &Path| std::path::absolute(dir.join(".")).ok();
-        let is_copied = absolute(dir).is_some_and(|dir| Some(dir) == absolute(&self.dir));
-        let content = match self.read_for_link(file).await {
-            // A file that appears later would never be checked.
-            Err(error) if !is_copied && error.kind() != Self::REFUSED => {
-                return Err(refusal(&error.to_string()));
-            }
-            read => read?,
-        };
+        let (dir, content) = (file.parent().unwrap_or(file), self.read_for_link(file).await?);
         let others = self.read_all(&self.links).await;
         // The credentials for Core Lightning are in a subdirectory.
         let records = [dir.join(SETUP_RECORD), dir.join("..").join(SETUP_RECORD)];
@@ -88,10 +76,13 @@ impl GuardedNet {
         if others.iter().any(|other| encoded::macaroon(other) == macaroon) {
             return Err(refusal("this macaroon belongs to a front node in muxd.toml"));
         }
-        if !is_copied && (is_of_setup || exceeds_link(&macaroon)) {
+        if is_of_setup {
+            return Err(refusal("this file is in a directory of `muxd setup`: use `muxcli front-node join`"));
+        }
+        if exceeds_link(&macaroon) {
             return Err(refusal(
-                "this macaroon was not baked for a link: use `muxcli front-node join`, or copy it into the directory of \
-                 muxd.toml on every replica",
+                "this macaroon was not baked for a link, and permits more than a link needs: use `muxcli front-node join`, \
+                 or name it in a [[front_nodes]] block",
             ));
         }
         Ok(content)
@@ -156,7 +147,7 @@ mod tests {
 
     fn guarded(dir: &Path) -> GuardedNet {
         let (paying, links) = (vec![dir.join("paying")], vec![dir.join("alice")]);
-        GuardedNet { net: Arc::new(TlsNet), paying, links, dir: dir.to_owned(), bakery: bakery(1) }
+        GuardedNet { net: Arc::new(TlsNet), paying, links, bakery: bakery(1) }
     }
 
     #[tokio::test]
@@ -180,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_administrator_can_name_only_a_macaroon_that_was_copied_or_baked_for_a_link() {
+    async fn an_administrator_can_name_only_a_macaroon_that_was_baked_for_a_link() {
         let root = tempfile::tempdir().unwrap();
         for dir in ["mux", "lnd", "proxy"] {
             fs::create_dir(root.path().join(dir)).unwrap();
@@ -188,14 +179,14 @@ mod tests {
         fs::write(root.path().join("proxy").join(SETUP_RECORD), "").unwrap();
         let (net, refused) = (guarded(&root.path().join("mux")), Some(GuardedNet::REFUSED));
         for (name, content, expected) in [
-            ("mux/alice", Some(of_lnd(1)), refused),
-            ("mux/copy of alice", Some(of_lnd(1)), refused),
-            ("mux/bob", Some(of_lnd(2)), None),
+            ("mux/alice", Some(with(&["HtlcInterceptor", "SubscribeHtlcEvents"])), refused),
+            ("mux/copy of alice", Some(with(&["HtlcInterceptor", "SubscribeHtlcEvents"])), refused),
+            ("mux/bob", Some(with(&["HtlcInterceptor"])), None),
             ("mux/not copied yet", None, Some(ErrorKind::NotFound)),
+            ("mux/admin", Some(of_lnd(3)), refused),
+            ("mux/link that pays", Some(with(&["HtlcInterceptor", "SendPaymentV2"])), refused),
             ("lnd/admin", Some(of_lnd(3)), refused),
-            ("mux/../lnd/admin", Some(of_lnd(3)), refused),
             ("lnd/link", Some(with(&["HtlcInterceptor"])), None),
-            ("lnd/missing", None, refused),
             ("proxy/link", Some(with(&["HtlcInterceptor"])), refused),
         ] {
             let file = root.path().join(name);

@@ -388,7 +388,7 @@ fn definition(
     wiring: &NodeWiring,
 ) -> Arc<Definition> {
     let mut local = wiring.webhooks.add_to(config.links.definition(security).with_payees(&config.api.payees));
-    local.vetting = Vetting::AfterRestore;
+    local.vetting = Vetting::ExceptOldPaths;
     Definition::new(local, keys.definition().clone())
 }
 

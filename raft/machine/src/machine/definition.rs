@@ -5,6 +5,7 @@
 
 use super::apply::ApplyEffects;
 use super::command::Command;
+use super::level;
 use super::links::unknown;
 use super::model::{FrontNodeAccess, FrontNodeMode, FrontNodePolicy};
 use super::reply::{Reply, invalid};
@@ -88,6 +89,8 @@ pub struct DefinitionRecords {
     pub joins: BTreeMap<NodePubkey, Signed<JoinTerms>>,
     /// The fingerprints of the join files that were applied.
     pub applied_files: BTreeSet<String>,
+    /// The nodes that were given endpoints or a macaroon's path at this level. Their links check that file.
+    pub checked_paths: BTreeSet<NodePubkey>,
 }
 
 /// A change to the [`DefinitionRecords`]. `replaces` is the MAC of the record that the proposer has read.
@@ -285,8 +288,15 @@ impl State {
                 "front node {node} is set up for sending: change it with `muxcli front-node join`"
             ));
         }
+        let is_same = self
+            .front_node_access(&node)
+            .is_some_and(|now| now.endpoints == access.endpoints && now.macaroon == access.macaroon);
         let reply = self.links(step).put_front_node_access(node, (alias, policy), access);
-        if reply == Reply::Done && self.definition.joins.remove(&node).is_some() {
+        if reply != Reply::Done || self.feature_level() < level::DEFINITION {
+            return reply;
+        }
+        let is_checked_now = !is_same && self.definition.checked_paths.insert(node);
+        if self.definition.joins.remove(&node).is_some() || is_checked_now {
             self.definition.note_change();
         }
         reply
