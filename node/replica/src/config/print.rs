@@ -1,12 +1,13 @@
 //! Renders the effective configuration for `--print-config`.
 //!
-//! Invalid values are printed as comments, so that the output is still valid TOML.
+//! Invalid values are printed as comments, so that the output is still valid TOML. Loading it overrides nothing in the
+//! Raft log that the original did not override.
 
 use super::join_files::{DefinitionSources, JoinOrigins};
-use super::sections::Config;
+use super::sections::{Config, FrontNode};
 use super::security::Security;
 use muxd_common::config::ConfigSources;
-use muxd_common::input::mask;
+use muxd_common::input::{credential, mask};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
@@ -31,7 +32,12 @@ pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources
         words.map(|(at, word)| if at == 0 { mask::text(word) } else { "(masked)".to_owned() }).collect();
     let paying = Value::try_from(&security.paying_nodes).expect("serializing the blocks should not fail");
     table.insert("paying_nodes".into(), paying);
-    let DefinitionSources { initial_files, initial_zone, .. } = &security.definition;
+    let definition = &security.definition;
+    let DefinitionSources { initial_files, initial_zone, has_webhook_networks, .. } = definition;
+    if let Some(Value::Table(webhooks)) = table.get_mut("webhooks").filter(|_| !*has_webhook_networks) {
+        webhooks.remove("allow");
+        text.push_str("# webhooks.allow is not set: `muxcli settings` has the value in the Raft log.\n");
+    }
     for file in initial_files {
         let _ = writeln!(
             text,
@@ -44,17 +50,41 @@ pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources
     }
     let security = Value::try_from(Security { seed_command, ..security.clone() });
     table.insert("security".into(), security.expect("serializing the section should not fail"));
+    let initial = |block: &Value| {
+        let alias = block.get("alias").and_then(Value::as_str)?;
+        config.front_nodes.iter().find(|node| node.alias == alias && definition.is_initial(node))
+    };
     for (name, value) in &table {
         match value {
             Value::Array(list) => {
                 for (at, one) in list.iter().enumerate() {
-                    block(&mut text, (name, &format!("{name}[{at}]")), one, sources);
+                    let path = format!("{name}[{at}]");
+                    match initial(one) {
+                        None => block(&mut text, (name, &path), one, sources),
+                        Some(node) if name == "front_nodes" => {
+                            block(&mut text, ("join_files", &path), &join_block(node), sources);
+                        }
+                        // The join file also stands for the node's `[[paying_nodes]]` block.
+                        Some(_) => {}
+                    }
                 }
             }
             other => section(&mut text, (name, name), other, sources),
         }
     }
     text
+}
+
+/// Returns the `[[join_files]]` block of a node from an initial join file.
+fn join_block(node: &FrontNode) -> Value {
+    let mut block = Table::new();
+    block.insert("path".into(), Value::String(credential::split(&node.macaroon).0.display().to_string()));
+    block.insert("initial".into(), Value::Boolean(true));
+    block.insert("zone".into(), Value::String(node.zone.clone()));
+    block.insert("fee_base_msat".into(), Value::Integer(node.fee_base_msat.into()));
+    block.insert("fee_ppm".into(), Value::Integer(node.fee_ppm.into()));
+    block.insert("cltv_delta".into(), Value::Integer(node.cltv_delta.into()));
+    Value::Table(block)
 }
 
 /// Appends one element of an array of tables. `header` is the TOML header, and `path` is the key as error messages show

@@ -86,6 +86,23 @@ fn the_join_files_and_zones_of_a_new_cluster_and_of_an_added_replica_are_only_in
 }
 
 #[test]
+fn a_printed_configuration_overrides_in_the_raft_log_only_what_the_original_does() {
+    let (_dir, mut plan) = temporary_plan();
+    let bob = JoinFile { paying_macaroon: Some(vec![2; 50]), ..node("bob", 2, "127.0.0.1:2") };
+    let written =
+        init(&mut plan, &[node("alice", 1, "127.0.0.1:1"), bob], None, FixedPorts::default()).unwrap();
+    let (original, printed) = (&written.replicas[0].config, written.replicas[0].dir.join("printed.toml"));
+    for overrides in [Vec::new(), vec!["webhooks.allow=[]".to_owned()]] {
+        let checked = Config::examine(original, &overrides).unwrap();
+        std::fs::write(&printed, checked.print()).unwrap();
+        let (config, security) = Config::examine(&printed, &[]).unwrap().into_parts().unwrap();
+        assert_eq!(security.definition.has_webhook_networks, !overrides.is_empty());
+        assert_eq!(security.definition.initial_files.len(), 2);
+        assert_eq!((config, security), checked.into_parts().unwrap());
+    }
+}
+
+#[test]
 fn conflicts_are_refused_before_anything_is_written() {
     for (second, network, expected) in [
         (JoinFile { network: Network::Signet, ..node("bob", 2, "b.example:1") }, None, "different networks"),
