@@ -1,4 +1,4 @@
-//! Applies `cluster.initial_zone` and the initial join files to the Raft log.
+//! Applies the zones and the initial join files to the Raft log.
 //!
 //! Each content of a join file is applied once, by whichever replica is first. Until then, its node counts as configured.
 
@@ -69,9 +69,12 @@ impl Definition {
     }
 
     pub(super) fn initial_commands(&self, state: &State, id: ReplicaId) -> Vec<DefinitionCommand> {
-        let (seat, zone) = (state.seat_of(id), self.local.initial_zone.clone());
-        let lacks_zone = !zone.is_empty() && !state.definition().zones.contains_key(&seat);
-        let zone = lacks_zone.then_some(DefinitionCommand::SetZone { seat, zone, is_initial: true });
+        // The other replicas' `cluster.zones` may predate a member, and they are not restarted when it is added.
+        let mut zones = self.local.zones.clone();
+        zones.entry(state.seat_of(id)).or_insert_with(|| self.local.initial_zone.clone());
+        zones.retain(|seat, zone| !zone.is_empty() && !state.definition().zones.contains_key(seat));
+        let zones =
+            zones.into_iter().map(|(seat, zone)| DefinitionCommand::SetZone { seat, zone, is_initial: true });
         let joins = self.local.initial_files.iter().filter_map(|(node, file)| {
             let front = self.local.configured(state, node)?;
             // A node that the cluster already has keeps its fees and its zone.
@@ -87,7 +90,7 @@ impl Definition {
             let join = Join { is_initial: true, ..self.sign(state, request, None, false) };
             Some(DefinitionCommand::Join(Box::new(join)))
         });
-        joins.chain(zone).collect()
+        joins.chain(zones).collect()
     }
 }
 

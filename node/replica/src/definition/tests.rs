@@ -345,6 +345,21 @@ fn configured_values_take_precedence_and_only_they_change_the_fingerprints() {
 }
 
 #[test]
+fn zones_that_only_a_new_replica_lists_are_no_difference_but_another_zone_for_a_replica_is() {
+    let with_zones = |zones: &[&str]| LocalDefinition {
+        zones: (1..).zip(zones.iter().map(|zone| (*zone).to_owned())).collect(),
+        ..LocalDefinition::default()
+    };
+    let new = Replica::new(with_zones(&["a", "b", "c", "d", "e"]));
+    new.read(|own, state| own.initial_commands(state, 4)).into_iter().for_each(|one| new.run(one));
+    assert!(new.read(|own, state| own.initial_commands(state, 4)).is_empty());
+    for (zones, is_equal) in [(["a", "b", "c"], true), (["a", "b", "x"], false)] {
+        let old = Definition::new(with_zones(&zones), key(1));
+        assert_eq!(new.read(|own, state| own.fingerprints(state) == old.fingerprints(state)), is_equal);
+    }
+}
+
+#[test]
 fn the_fingerprint_of_a_front_node_has_its_certificate_and_right_to_pay_but_not_its_address() {
     let (dir, tls_cert) = (tempfile::tempdir().unwrap(), certificate());
     let replica = Replica::new(LocalDefinition::default());
