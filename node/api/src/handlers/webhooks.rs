@@ -5,19 +5,20 @@ use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::events::offers_of;
 use super::view::bytes;
-use mux_proto::mux::raft::v1::ReportRequest;
+use futures::future::BoxFuture;
 use mux_proto::mux::raft::v1::relay_request::Call;
+use mux_proto::mux::raft::v1::{RelayResponse, ReportRequest};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::webhook_service_server::WebhookService;
 use mux_raft::machine::applications::{ApplicationCommand, NewWebhook, PaymentDeliveries};
 use mux_raft::machine::{Command, DeadLetter, Rejection, Reply, ScopedState, Webhook};
-use mux_raft::types::{ApplicationId, Scope};
+use mux_raft::types::{ApplicationId, ReplicaId, Scope};
 use muxd_replica::audit;
 use muxd_replica::webhook::{Change, ConnectionPool, Message, Sender, SigningKey, Target};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Request, Response};
+use tonic::{Code, Request, Response, Status};
 
 /// The timeout for the DNS lookup when a webhook is registered.
 const LOOK_UP_MAX: Duration = Duration::from_secs(3);
@@ -25,6 +26,9 @@ const LOOK_UP_MAX: Duration = Duration::from_secs(3);
 /// The timeout for removing a dead letter after its redelivery. It is short because the client is waiting for the
 /// response.
 const DEAD_LETTER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time for the leader's test. It exceeds the timeouts of one attempt, and is below that of `muxcli`.
+const LEADER_TEST_MAX: Duration = Duration::from_secs(30);
 
 /// The implementation of `mux.v1.WebhookService`.
 #[derive(Clone)]
@@ -209,13 +213,7 @@ impl Context {
         };
         let Some(leader) = leader else { return Ok(None) };
         let call = Call::Report(ReportRequest { test_webhook: Some(id), ..Default::default() });
-        match self.consensus.relay(leader, call).await {
-            Ok(response) => Ok(response.webhook_attempt),
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            Err(status) => {
-                Err(ApiError::Unavailable(format!("the leader, replica {leader}: {}", status.message())))
-            }
-        }
+        attempt_of_leader(leader, self.consensus.relay(leader, call)).await
     }
 
     pub(super) async fn test_webhook_here(&self, id: u64) -> Result<proto::Attempt, ApiError> {
@@ -276,6 +274,19 @@ impl Context {
         let error = sent.err().map(|failure| failure.error);
         Ok(proto::Attempt { delivered: error.is_none(), error: error.unwrap_or_default(), duration_ms })
     }
+}
+
+async fn attempt_of_leader(
+    leader: ReplicaId,
+    relayed: BoxFuture<'_, Result<RelayResponse, Status>>,
+) -> Result<Option<proto::Attempt>, ApiError> {
+    let why = match timeout(LEADER_TEST_MAX, relayed).await {
+        Ok(Ok(response)) => return Ok(response.webhook_attempt),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => return Ok(None),
+        Ok(Err(status)) => status.message().to_owned(),
+        Err(_) => format!("no response within {} s: check `muxcli status`", LEADER_TEST_MAX.as_secs()),
+    };
+    Err(ApiError::Unavailable(format!("the leader, replica {leader}: {why}")))
 }
 
 /// Returns the oldest command that can add this webhook.
@@ -361,6 +372,12 @@ fn dead_letter(letter: DeadLetter) -> proto::DeadLetter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_test_fails_as_unavailable_if_the_leader_never_responds() {
+        let failed = attempt_of_leader(2, Box::pin(std::future::pending())).await;
+        assert!(matches!(failed, Err(ApiError::Unavailable(why)) if why.contains("replica 2: no response")));
+    }
 
     #[test]
     fn adding_a_webhook_needs_feature_level_12_only_with_an_owner_or_payment_events() {
