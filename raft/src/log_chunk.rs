@@ -21,6 +21,9 @@ pub struct LogChunk {
     pub(crate) entries: Vec<CopiedEntry>,
     /// The state hash after the last entry, if the replica still had it.
     pub(crate) state_hash: Option<[u8; 32]>,
+    /// The digest of the cluster's definition after the last entry, if the state had gone no further. The state hash
+    /// covers only the entries, so it does not show that a backup was edited.
+    pub(crate) definition: Option<[u8; 32]>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,11 +53,13 @@ impl LogChunk {
                 EntryPayload::Blank | EntryPayload::Membership(_) => None,
             },
         };
+        let is_at_end = entries.last().is_some_and(|last| last.log_id.index == state.applied().index);
         Self {
             generation: state.generation(),
             parent: state.parent_origin().map(|parent| (parent.generation, parent.index)),
             entries: entries.iter().map(copy).collect(),
             state_hash,
+            definition: is_at_end.then(|| state.definition().digest()),
         }
     }
 

@@ -18,6 +18,8 @@ use std::path::Path;
 const ENTRIES: Map = Map::new("entries");
 /// The state hashes, by the index of the entry that led to them.
 const HASHES: Map = Map::new("hashes");
+/// The digests of the cluster's definition, by the same index.
+const DEFINITIONS: Map = Map::new("definitions");
 /// The hashes of the invoices that the replayed entries paid.
 pub(super) const REPLAYED: Map = Map::new("replayed");
 
@@ -43,6 +45,7 @@ pub struct LogReplay {
     last_copied: LogIndex,
     /// The entry after which a later generation was restored.
     fork: Option<LogIndex>,
+    is_definition_confirmed: bool,
 }
 
 impl LogReplay {
@@ -52,7 +55,14 @@ impl LogReplay {
     /// The file cannot be created.
     pub fn new(backup: &State, dir: Option<&Path>, limit: ReplayLimit) -> Result<Self, RestoreError> {
         let scratch = ScratchDatabase::create(dir)?;
-        Ok(Self { scratch, generation: backup.generation(), limit, last_copied: 0, fork: None })
+        Ok(Self {
+            scratch,
+            generation: backup.generation(),
+            limit,
+            last_copied: 0,
+            fork: None,
+            is_definition_confirmed: false,
+        })
     }
 
     /// Adds an authenticated chunk. `applied` is the last entry that the state has.
@@ -75,6 +85,9 @@ impl LogReplay {
         if let Some(hash) = chunk.state_hash {
             self.scratch.put(HASHES, &last.to_be_bytes(), &hash)?;
         }
+        if let Some(digest) = chunk.definition {
+            self.scratch.put(DEFINITIONS, &last.to_be_bytes(), &digest)?;
+        }
         self.last_copied = self.last_copied.max(last);
         Ok(())
     }
@@ -85,12 +98,19 @@ impl LogReplay {
         self.last_copied
     }
 
+    /// Returns whether a copy has shown that the state has the cluster's own definition.
+    #[must_use]
+    pub const fn is_definition_confirmed(&self) -> bool {
+        self.is_definition_confirmed
+    }
+
     /// Applies the entries that follow the state. Blocks.
     ///
     /// # Errors
-    /// [`RestoreError::Diverged`] if an entry cannot be applied or leads to another state hash. The state and the archive
-    /// are unusable after any error.
-    pub fn apply(&self, state: &mut State, archive: &dyn Archive) -> Result<(), RestoreError> {
+    /// [`RestoreError::Diverged`] if an entry cannot be applied or leads to another state hash, and
+    /// [`RestoreError::Refused`] if the backup's definition was edited. The state and the archive are unusable after any
+    /// error.
+    pub fn apply(&mut self, state: &mut State, archive: &dyn Archive) -> Result<(), RestoreError> {
         while let Some((end, hash)) = self.next_checkpoint(state)? {
             let verified = state.applied().index;
             let diverged = |why: String| RestoreError::Diverged { verified, why };
@@ -113,6 +133,15 @@ impl LogReplay {
             }
             if state.chain_hash() != hash {
                 return Err(diverged(format!("the state hash after entry {end} differs from the cluster's")));
+            }
+            if let Some(digest) = self.scratch.get::<[u8; 32]>(DEFINITIONS, &end.to_be_bytes())? {
+                if digest != state.definition().digest() {
+                    return Err(RestoreError::Refused(format!(
+                        "the backup was edited: at entry {end}, it leads to other front nodes, rights to pay or webhook \
+                         networks than the cluster had. Restore another backup, and find out who can write to your backups"
+                    )));
+                }
+                self.is_definition_confirmed = true;
             }
         }
         Ok(())
@@ -149,6 +178,7 @@ mod tests {
     use super::*;
     use crate::archive::MemoryArchive;
     use crate::machine::LogPosition;
+    use crate::machine::definition::{DefinitionRecords, Signed};
 
     /// Returns the chunks of the blank entries 1 to 8, two in each.
     fn chunks() -> Vec<LogChunk> {
@@ -159,7 +189,8 @@ mod tests {
             for entry in &entries {
                 state.apply(entry.at, None, &MemoryArchive::default()).unwrap();
             }
-            LogChunk { generation: 0, parent: None, entries, state_hash: Some(state.chain_hash()) }
+            let (state_hash, definition) = (Some(state.chain_hash()), Some(state.definition().digest()));
+            LogChunk { generation: 0, parent: None, entries, state_hash, definition }
         };
         [1, 3, 5, 7].map(chunk).into()
     }
@@ -180,6 +211,18 @@ mod tests {
         assert_eq!(replay(&all, 5).unwrap(), 4);
         let restored = LogChunk { generation: 9, parent: Some((0, 6)), ..all[3].clone() };
         assert_eq!(replay(&[all.clone(), vec![restored]].concat(), u64::MAX).unwrap(), 6);
+    }
+
+    #[test]
+    fn a_backup_with_other_records_than_the_cluster_had_is_refused_although_its_state_hash_fits() {
+        let mut all = chunks();
+        let webhook_networks = Some(Signed { value: Vec::new(), mac: [1; 32] });
+        all[0].definition = None;
+        all[1].definition = Some(DefinitionRecords { webhook_networks, ..Default::default() }.digest());
+        assert_eq!(replay(&all, 2).unwrap(), 2);
+        assert!(
+            matches!(replay(&all, u64::MAX), Err(RestoreError::Refused(why)) if why.contains("was edited"))
+        );
     }
 
     #[test]

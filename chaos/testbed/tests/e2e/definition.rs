@@ -222,8 +222,15 @@ async fn slow_a_restore_keeps_the_definition_and_asks_only_for_the_macaroon_that
     turn_sending_on(&mut world).await;
     world.cli(0, &["settings", "--lnurl-domain", "pay.example", "--webhooks-allow", "10.0.0.0/8"]).await;
     let backup = world.covering_backup().await;
+    // This change waits for the proxy's copy of the Raft log, so the restore has something to replay.
+    world.cli(0, &["front-node", "sending", "alice", "on"]).await;
     world.cluster.replicas[0].process.kill().await.unwrap();
+    let drill = world.cluster.restore_from_file(&backup, &["--dry-run", "--no-replay"]).await.unwrap().out;
+    for part in ["from the backup alone", "alice may pay, at ", "webhooks may reach 10.0.0.0/8"] {
+        assert!(drill.contains(part), "{drill}");
+    }
     let (report, _) = world.start_from_file(&backup, &[]).await;
+    assert!(report.contains("The Raft log confirms them"), "{report}");
     assert!(report.contains("join alice again") && !report.contains("GAP"), "{report}");
     let settings = world.json(0, &["settings"]).await;
     assert!(

@@ -39,6 +39,8 @@ pub struct Recovered {
     pub replayed: (RecordOrigin, [u8; 32]),
     /// The last entry in any copy of the Raft log.
     pub last_copied: LogIndex,
+    /// Whether a copy of the Raft log has shown that the backup's definition was not edited.
+    pub is_definition_confirmed: bool,
     /// The aliases of the front nodes that may have seen later entries than the state has.
     pub incomplete: Vec<String>,
     /// The aliases of the front nodes through which an earlier cluster can still act.
@@ -82,6 +84,7 @@ impl JournalSources<'_> {
         replay.apply(state, archive)?;
 
         let (replayed, last_copied) = ((state.origin(), state.chain_hash()), replay.last_copied());
+        let is_definition_confirmed = replay.is_definition_confirmed();
         let (mut unfenced, mut incomplete, mut complete_payers) = (Vec::new(), Vec::new(), BTreeSet::new());
         for front in self.fronts(state).into_values() {
             let mut endpoints = front.endpoints.iter().map(|endpoint| (front.node, endpoint.address.clone()));
@@ -109,6 +112,7 @@ impl JournalSources<'_> {
             payments,
             replayed,
             last_copied,
+            is_definition_confirmed,
             incomplete,
             unfenced,
             used_by_running_cluster: fences.used_by_running_cluster,

@@ -5,6 +5,7 @@ use mux_raft::backup::{RecoveryReport, RestoreSummary};
 use mux_raft::machine::State;
 use mux_raft::machine::level::version_of;
 use mux_raft::types::PaymentHash;
+use muxd_common::input::shown::line;
 use muxd_common::time::format_ms;
 use muxd_replica::definition::Effective;
 use muxd_replica::joined::reference::needs_join;
@@ -27,6 +28,7 @@ impl Report<'_> {
         [
             self.heading(),
             self.replay(),
+            self.privileges(),
             payments.to_owned(),
             findings(&self.recovered.payments, self.state),
             self.recovered.clocks.clone(),
@@ -102,6 +104,34 @@ impl Report<'_> {
             if revoked.is_empty() { "none".to_owned() } else { revoked.join(", ") }
         );
         text
+    }
+
+    /// Lists the signed records, because an older backup brings back older ones.
+    fn privileges(&self) -> String {
+        let Effective { fronts, webhook_networks, rejected, .. } = self.definition;
+        let joins = &self.state.definition().joins;
+        let payers = self.definition.sending_nodes().filter(|node| joins.contains_key(node));
+        let payers = payers.filter_map(|node| fronts.get(&node)).map(|front| {
+            let addresses: Vec<_> = front.endpoints.iter().map(|one| one.address.as_str()).collect();
+            format!("{} may pay, at {}", front.alias, addresses.join(" "))
+        });
+        let networks = webhook_networks.iter().map(|network| format!("webhooks may reach {network}"));
+        let forged = rejected.iter().map(|key| format!("WARNING: {key} has a wrong MAC, and is ignored"));
+        let lines: Vec<_> =
+            payers.chain(networks).chain(forged).map(|text| format!("  {}\n", line(&text))).collect();
+        if lines.is_empty() {
+            return String::new();
+        }
+        let source = if self.recovered.is_definition_confirmed {
+            "The Raft log confirms them up to that time."
+        } else {
+            "They come from the backup alone, which may be outdated or edited."
+        };
+        format!(
+            "\nRestored privileges: {}. {source} Correct a wrong one with `muxcli front-node` or `muxcli settings`.\n{}",
+            lines.len(),
+            lines.concat()
+        )
     }
 
     fn fences(&self) -> String {

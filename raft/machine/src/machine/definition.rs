@@ -12,6 +12,7 @@ use super::reply::{Reply, invalid};
 use super::state::State;
 use crate::types::{NodePubkey, ReplicaId};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum length of a domain or a zone, in bytes.
@@ -186,6 +187,13 @@ impl DefinitionRecords {
     #[must_use]
     pub fn mac_of(&self, node: &NodePubkey) -> Option<Mac> {
         self.joins.get(node).map(|terms| terms.mac)
+    }
+
+    /// Returns a hash of all records, by which a restore checks those of a backup.
+    #[must_use]
+    pub fn digest(&self) -> [u8; 32] {
+        let encoded = postcard::to_stdvec(self).expect("serializing the records should not fail");
+        Sha256::digest(encoded).into()
     }
 
     fn paying_terms(&self, node: &NodePubkey) -> Option<&PayingTerms> {
