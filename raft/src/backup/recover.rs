@@ -129,6 +129,7 @@ impl RecoveredBooks {
     fn begin_lineage(&mut self, state: &mut State) -> bool {
         let Some(mut takeover) = self.takeover.take() else { return false };
         takeover.unread.extend(self.front_nodes.keys().filter(|node| !self.cursors.contains_key(node)));
+        takeover.front_nodes.extend(self.front_nodes.keys().chain(self.cursors.keys()));
         let awaits_journal = !takeover.unread.is_empty();
         state.begin_lineage(takeover);
         awaits_journal

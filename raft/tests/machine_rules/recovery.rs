@@ -387,6 +387,23 @@ fn a_missing_receipt_and_a_front_node_that_is_newer_than_the_backup_are_gaps() {
     assert_eq!(nodes(&restore), [Some(node(3))]);
 }
 
+#[test]
+fn a_node_whose_raft_log_is_missing_stays_a_possible_payer_even_if_it_is_unknown_or_removed() {
+    let mut old = raised(2);
+    let takeover = Some(Takeover { complete_payers: [node(1)].into(), ..Takeover::default() });
+    let mut restore = Restore { takeover, ..Restore::backup_of(&old) };
+    old.add_node(3);
+    restore.records.push(JournalRecord::Cluster(old.state.cluster_record()));
+    let mut new = restore.start_unconnected().0;
+    assert_eq!(new.run(Command::RemoveFrontNode { node: node(2), force: true }), Reply::Done);
+    new.add_node(4);
+    assert!(new.state.incomplete_nodes().into_keys().eq([2, 3].map(node)));
+    assert!(new.state.is_known_to_restore(&node(3)) && !new.state.is_known_to_restore(&node(4)));
+
+    new.state.begin_lineage(Takeover::default());
+    assert!(new.state.incomplete_nodes().contains_key(&node(2)), "a second restore forgets none");
+}
+
 /// `MUX_WRITE_FIXTURES=1` writes the files, which must not change once level 12 is released.
 #[test]
 fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {

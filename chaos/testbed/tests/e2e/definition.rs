@@ -1,6 +1,7 @@
 //! The routine jobs, with the manual's commands: each takes few commands, no edited file and no restart.
 
-use crate::support::{ALICE, SOON, TestCluster, wait_until};
+use crate::restore::{kill_all, restore};
+use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::lndsim::v1::{RotateTlsCertRequest, SetPayingRequest};
 use mux_testbed::cluster::{ClusterOptions, NodeSource, fetch, ports};
 use mux_testbed::lndsim::payee::ForeignInvoice;
@@ -240,4 +241,70 @@ async fn slow_a_restore_keeps_the_definition_and_asks_only_for_the_macaroon_that
     world.settle_new("after the restore", 400_000, 1).await;
     let file = world.cluster.dir().join("alice.join");
     assert!(world.cli(0, &["front-node", "join", file.to_str().unwrap()]).await.contains("sending is on"));
+}
+
+/// Returns the path of a node's current join file.
+fn join_file(world: &TestCluster, at: usize, is_paying: bool) -> String {
+    let lnd = &world.cluster.lnds[at];
+    let path = world.cluster.dir().join(format!("{}.join", lnd.alias));
+    fs::write(&path, lnd.join_file(is_paying).unwrap().to_toml()).unwrap();
+    path.display().to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reconciliation_needs_every_node_that_may_have_been_set_up_for_sending_after_the_backup() {
+    let mut world = start(NodeSource::InitialJoinFiles, |options| options.lnds = 2).await;
+    let backup = world.cluster.dir().join("backup");
+    world.cli(0, &["backup", "save", backup.to_str().unwrap()]).await;
+    kill_all(&mut world).await;
+    restore(&mut world, &backup, 0, &[]).await;
+    world.cluster.wait_ready(SOON).await.unwrap();
+    world.cli(0, &["front-node", "join", &join_file(&world, ALICE, true)]).await;
+    // A reconciliation that has all its nodes then fails at once, instead of waiting for the fence.
+    world.cluster.lnds[ALICE].process.kill().await.unwrap();
+    let admin = world.cluster.budget_admin_macaroon().unwrap();
+    let command =
+        ["--macaroon", admin.to_str().unwrap(), "payment", "reconcile", "--former-replicas-stopped"];
+    for (flags, error) in [
+        (&[][..], "the restore lacks the Raft log of bob,"),
+        (&["--skip", "alice"][..], "the restore lacks the Raft log of bob,"),
+        (&["--skip", "bob"][..], "cannot read the payments of alice"),
+    ] {
+        let refused = world.try_cli(0, &[&command[..], flags].concat()).await;
+        assert!(!refused.done() && refused.err.contains(error), "{refused:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for a proxy that is down; the stage `long-tests` runs it"]
+async fn slow_joining_a_node_that_the_restore_did_not_know_does_not_hide_its_gap() {
+    let mut world = start(NodeSource::InitialJoinFiles, |options| {
+        (options.replicas, options.lnds, options.spare_lnds, options.lnd_proxies) = (1, 2, 1, true);
+    })
+    .await;
+    world.cluster.wait_newest_level(SOON).await.unwrap();
+    let (backup, bob) = (world.covering_backup().await, join_file(&world, BOB, false));
+    world.cli(0, &["front-node", "join", &bob]).await;
+    world.settle_new("with bob", 400_000, 1).await;
+    world.covering_backup().await;
+    world.cluster.replicas[0].process.kill().await.unwrap();
+    world.cluster.lnds[ALICE].proxy.as_mut().unwrap().kill_all().await.unwrap();
+
+    let restored = world.cluster.restore_from_file(&backup, &[]).await.unwrap();
+    assert!(restored.out.contains("GAP alice") && !restored.out.contains("GAP bob"), "{restored:?}");
+    world.cluster.start_restored().unwrap();
+    wait_until("bob is joined", || async {
+        world.try_cli(0, &["front-node", "join", &bob]).await.done().then_some(())
+    })
+    .await;
+    world.cluster.restart_proxy(ALICE).await.unwrap();
+    wait_until("alice's journal shows the gap at bob", || async {
+        world
+            .try_cli(0, &["status"])
+            .await
+            .out
+            .contains("the restore did not know this front node")
+            .then_some(())
+    })
+    .await;
 }

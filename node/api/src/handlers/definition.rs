@@ -4,7 +4,7 @@ use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::front_nodes::{self, JoinCaller};
-use super::sending::require_budget_admin;
+use super::sending::{reconcile, require_budget_admin};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::definition_service_server::DefinitionService;
 use mux_raft::machine::definition::{DefinitionCommand, NAME_BYTES_MAX, NETWORKS_MAX};
@@ -111,6 +111,17 @@ impl DefinitionService for DefinitionApi {
             }
         }
         Ok(Response::new(proto::SetSendingResponse {}))
+    }
+
+    async fn reconcile_skipping_nodes(
+        &self,
+        request: Request<proto::ReconcileSkippingNodesRequest>,
+    ) -> RpcResult<proto::ReconcilePaymentsResponse> {
+        require_budget_admin(&request)?;
+        audit::describe(&request, |request| format!("skipped {:?}", request.skipped_nodes));
+        let proto::ReconcileSkippingNodesRequest { former_replicas_stopped, skipped_nodes } =
+            request.into_inner();
+        Ok(Response::new(reconcile(&self.0, former_replicas_stopped, &skipped_nodes).await?))
     }
 }
 

@@ -4,7 +4,7 @@ mod admin;
 mod history;
 mod view;
 
-pub(super) use admin::{budget_limits, require_budget_admin};
+pub(super) use admin::{budget_limits, reconcile, require_budget_admin};
 pub(super) use history::events;
 pub(super) use view::budget;
 
@@ -89,7 +89,8 @@ impl SendingService for SendingApi {
         request: Request<ReconcilePaymentsRequest>,
     ) -> RpcResult<ReconcilePaymentsResponse> {
         require_budget_admin(&request)?;
-        Ok(Response::new(admin::reconcile(&self.0, request.into_inner()).await?))
+        let is_stopped = request.into_inner().former_replicas_stopped;
+        Ok(Response::new(reconcile(&self.0, is_stopped, &[]).await?))
     }
 }
 

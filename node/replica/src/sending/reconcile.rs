@@ -53,7 +53,7 @@ impl Sender {
             let is_complete =
                 |node| self.read(|state| state.has_all_payments_of(node)) && paying.is_behind_fence(node);
             let nodes = self.nodes_to_read(paying);
-            !nodes.is_empty() && nodes.iter().all(is_complete)
+            !nodes.is_empty() && nodes.iter().all(is_complete) && self.require_all_read(&nodes, &[]).is_ok()
         };
         if is_due
             && self.nodes().is_some_and(is_safe)
@@ -61,7 +61,7 @@ impl Sender {
         {
             let this = Arc::clone(self);
             task::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(async move {
-                match this.reconcile().await {
+                match this.reconcile(&[]).await {
                     Ok(adopted) => {
                         tracing::info!(adopted, "the outgoing payments are reconciled, and sending is on")
                     }
@@ -84,9 +84,25 @@ impl Sender {
         })
     }
 
+    /// Fails if a node that is neither read nor skipped may have been set up for sending in entries that are lost.
+    fn require_all_read(&self, read: &BTreeSet<NodePubkey>, skipped: &[String]) -> Result<(), SendError> {
+        let mut left = self.read(State::incomplete_nodes);
+        left.retain(|node, name| !read.contains(node) && !skipped.contains(name));
+        if left.is_empty() {
+            return Ok(());
+        }
+        Err(SendError::Refused(format!(
+            "the restore lacks the Raft log of {}, which may have been set up for sending after the backup: run `muxcli \
+             front-node join` with each node's current join file. If a node has not paid since the backup, or is lost for \
+             good, pass its name as --skip",
+            left.into_values().collect::<Vec<_>>().join(", ")
+        )))
+    }
+
     /// Adopts the missing payments, allows sending again, and returns their number. The replicas of the original
-    /// cluster must be stopped. The call is safe to repeat.
-    pub async fn reconcile(&self) -> Result<u64, SendError> {
+    /// cluster must be stopped. `skipped` names the nodes without a paying macaroon that the budget admin answers for.
+    /// The call is safe to repeat.
+    pub async fn reconcile(&self, skipped: &[String]) -> Result<u64, SendError> {
         if !self.read(State::needs_payment_reconciliation) {
             return Ok(0);
         }
@@ -98,7 +114,8 @@ impl Sender {
         };
         let nodes = self.nodes_to_read(paying);
         let failed = |node, why: anyhow::Error| self.unreadable(node, &format!("{why:#}"));
-        // Fail before the long wait if a node is unusable.
+        // Fail before the long wait if a node is missing or unusable.
+        self.require_all_read(&nodes, skipped)?;
         for node in &nodes {
             self.list(node, 0).await.map_err(|why| failed(node, why.into()))?;
         }
@@ -114,6 +131,8 @@ impl Sender {
         for found in found.into_values() {
             adopted += u64::from(self.adopt(found).await?);
         }
+        // A journal that was read meanwhile may name another node.
+        self.require_all_read(&nodes, skipped)?;
         self.commit(SendingCommand::Reconcile, Instant::now() + CALL_TIMEOUT).await?;
         Ok(adopted)
     }

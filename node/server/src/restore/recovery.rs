@@ -102,8 +102,8 @@ impl JournalSources<'_> {
         let time = RestoreClock::read(self, state, clock).await;
         let mut books = RecoveredBooks::after(replay, state);
         let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
-        books.takeover =
-            Some(Takeover { token: fences.token, unread, unresolved: fences.unresolved, complete_payers });
+        let (token, unresolved) = (fences.token, fences.unresolved);
+        books.takeover = Some(Takeover { token, unread, unresolved, complete_payers, ..Takeover::default() });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();
         let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
         let payments = books

@@ -206,7 +206,10 @@ impl Report<'_> {
         let paying = definition.possible_payers();
         let used =
             self.state.nodes_used_for_sending().iter().filter(|node| self.state.front_node(node).is_some());
+        let mut others = self.state.incomplete_nodes();
+        others.retain(|node, _| !paying.contains(node));
         let is_automatic = !paying.is_empty()
+            && others.is_empty()
             && paying
                 .iter()
                 .all(|node| definition.fronts.get(node).is_some_and(|front| front.endpoints.len() == 1))
@@ -214,10 +217,18 @@ impl Report<'_> {
         if is_automatic {
             return "Sending resumes by itself about two minutes after the start.\n".into();
         }
-        let config = path.display();
+        let (config, others) = (path.display(), others.into_values().collect::<Vec<_>>().join(", "));
+        let others = if others.is_empty() {
+            others
+        } else {
+            format!(
+                " Join {} again if set up for sending since, or else add --skip with each name.",
+                line(&others)
+            )
+        };
         format!(
-            "Sending is off until you reconcile the outgoing payments, because the restore may lack some. Make sure that \
-             `muxcli payment status` lists every node that has paid, and run:\n     \
+            "Sending is off until you reconcile the outgoing payments, because the restore may lack some.{others} Make sure \
+             that `muxcli payment status` lists every node that has paid, and run:\n     \
              muxd bake-budget-admin --config {config} --save-to FILE --valid-for 1h\n     \
              muxcli --config {config} --macaroon FILE payment reconcile --former-replicas-stopped\n"
         )

@@ -137,17 +137,18 @@ pub(super) async fn resolve(
     Ok(view::payment(context, &payment, &Default::default()))
 }
 
-pub(super) async fn reconcile(
+pub(in crate::handlers) async fn reconcile(
     context: &Context,
-    request: v1::ReconcilePaymentsRequest,
+    former_replicas_stopped: bool,
+    skipped: &[String],
 ) -> Result<v1::ReconcilePaymentsResponse, ApiError> {
     context.consensus.read_barrier().await?;
-    if !request.former_replicas_stopped && context.read_cluster(State::needs_payment_reconciliation) {
+    if !former_replicas_stopped && context.read_cluster(State::needs_payment_reconciliation) {
         return Err(ApiError::Precondition(
             "stop every replica of the original cluster, or revoke its paying macaroons in LND, and confirm that".into(),
         ));
     }
-    let adopted = context.stop.run_until_cancelled(Box::pin(context.sender.reconcile())).await;
+    let adopted = context.stop.run_until_cancelled(Box::pin(context.sender.reconcile(skipped))).await;
     let adopted = adopted.ok_or_else(|| ApiError::Unavailable("this replica is shutting down".into()))??;
     Ok(v1::ReconcilePaymentsResponse { adopted })
 }

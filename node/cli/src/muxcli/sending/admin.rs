@@ -9,7 +9,10 @@ use crate::muxcli::failover::CallEffect;
 use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, render};
 use mux_proto::mux::v1::resolve_payment_request::Outcome;
-use mux_proto::mux::v1::{PayingNode, ReconcilePaymentsRequest, ResolvePaymentRequest, SetExclusiveRequest};
+use mux_proto::mux::v1::{
+    PayingNode, ReconcilePaymentsRequest, ReconcileSkippingNodesRequest, ResolvePaymentRequest,
+    SetExclusiveRequest,
+};
 use serde_json::json as value;
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -67,6 +70,7 @@ pub(super) async fn resolve(
 pub(super) async fn reconcile(
     client: &Client,
     former_replicas_stopped: bool,
+    skipped_nodes: Vec<String>,
     as_json: bool,
 ) -> Result<String, Failure> {
     if !former_replicas_stopped {
@@ -77,9 +81,14 @@ pub(super) async fn reconcile(
         ));
     }
     output::note("muxcli: reconciling with the paying nodes, which takes about 90 seconds");
-    let request = ReconcilePaymentsRequest { former_replicas_stopped };
-    let request = client.request_within(request, client.timeout_or(RECONCILE_TIMEOUT));
-    let response = client.sending().reconcile_payments(request).await;
+    let limit = client.timeout_or(RECONCILE_TIMEOUT);
+    let response = if skipped_nodes.is_empty() {
+        let request = client.request_within(ReconcilePaymentsRequest { former_replicas_stopped }, limit);
+        client.sending().reconcile_payments(request).await
+    } else {
+        let request = ReconcileSkippingNodesRequest { former_replicas_stopped, skipped_nodes };
+        client.definitions().reconcile_skipping_nodes(client.request_within(request, limit)).await
+    };
     let adopted = response.map_err(explain_denial).map_err(Failure::of_write)?.into_inner().adopted;
     let text =
         format!("the outgoing payments are reconciled; payments adopted from the front nodes: {adopted}\n");

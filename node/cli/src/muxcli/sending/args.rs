@@ -62,6 +62,9 @@ pub enum PaymentCommand {
         /// Confirm that no replica of the original cluster can still reach a front node (required).
         #[arg(long)]
         former_replicas_stopped: bool,
+        /// Confirm that a node which the command asks for has not paid since the backup, or is lost. Can be repeated.
+        #[arg(long, value_name = "NODE")]
+        skip: Vec<String>,
     },
     /// Declare that only the cluster pays through a node, so that lookups work while that node is down.
     ///

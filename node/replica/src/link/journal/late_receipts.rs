@@ -23,6 +23,8 @@ const CONCURRENT_MAX: usize = 64;
 /// The size above which a receipt loses the details of its parts, so that it fits into an entry.
 const RECEIPT_BYTES_MAX: usize = 64 << 10;
 
+const UNKNOWN_NODE: &str = "the restore did not know this front node, and has not read its journal";
+
 pub(super) struct LateReader<'a> {
     source: &'a ReceiptSource,
     client: &'a LndClient,
@@ -33,6 +35,8 @@ pub(super) struct LateReader<'a> {
     held: BTreeMap<(u64, u64), PendingHtlc>,
     /// The causes of the gaps that the records show.
     causes: BTreeSet<&'static str>,
+    /// The front nodes that the records name and that the restore did not know, with their aliases.
+    unknown_nodes: BTreeMap<NodePubkey, String>,
 }
 
 impl<'a> LateReader<'a> {
@@ -40,7 +44,8 @@ impl<'a> LateReader<'a> {
     pub(super) fn new(source: &'a ReceiptSource, client: &'a LndClient) -> Option<Self> {
         let (parent, generation) =
             source.consensus.state().read(|state| Some((state.parent_origin()?, state.generation())))?;
-        Some(Self { source, client, parent, generation, held: BTreeMap::new(), causes: BTreeSet::new() })
+        let (held, causes, unknown_nodes) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        Some(Self { source, client, parent, generation, held, causes, unknown_nodes })
     }
 
     /// Adds the payments and cancellations that the cluster lacks. Replaces the gap of a journal that the restore could
@@ -102,15 +107,17 @@ impl<'a> LateReader<'a> {
             (alias, former.map_or_else(|| state.time_ms(), |former| former.to_ms))
         });
         let from_ms = self.parent.time_ms;
-        let gap = |cause: &&str| RestoreGap {
-            node: Some(node),
-            alias: alias.clone(),
+        let gap = |node: &NodePubkey, alias: &str, cause: &str| RestoreGap {
+            node: Some(*node),
+            alias: alias.into(),
             from_ms,
             to_ms,
-            cause: (*cause).into(),
+            cause: cause.into(),
         };
-        self.propose(RecoveryCommand::FinishJournal { node, gaps: self.causes.iter().map(gap).collect() })
-            .await
+        let own = self.causes.iter().map(|cause| gap(&node, &alias, cause));
+        let others = self.unknown_nodes.iter().map(|(node, alias)| gap(node, alias, UNKNOWN_NODE));
+        let gaps = own.chain(others).collect();
+        self.propose(RecoveryCommand::FinishJournal { node, gaps }).await
     }
 
     async fn is_complete(&self) -> Result<bool, JournalError> {
@@ -164,17 +171,13 @@ impl<'a> LateReader<'a> {
         let receipt = match record {
             JournalRecord::Receipt(receipt) => *receipt,
             JournalRecord::Cluster(cluster) if is_later => {
-                let is_known = |state: &State, node: &NodePubkey| {
-                    state.all_front_nodes().any(|front| front.node == *node)
-                };
-                if !self
-                    .source
+                // Joining such a node after the restore does not read its journal.
+                let mut unknown = cluster.front_nodes;
+                self.source
                     .consensus
                     .state()
-                    .read(|state| cluster.front_nodes.keys().all(|node| is_known(state, node)))
-                {
-                    self.causes.insert("the journal names a front node that this cluster lacks");
-                }
+                    .read(|state| unknown.retain(|node, _| !state.is_known_to_restore(node)));
+                self.unknown_nodes.append(&mut unknown);
                 if cluster.has_gaps && cluster.origin.generation != self.parent.generation {
                     self.causes.insert("an earlier restore had gaps");
                 }

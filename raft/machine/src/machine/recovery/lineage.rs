@@ -37,6 +37,10 @@ pub(in crate::machine) struct Lineage {
     pub(super) missing_payments: u64,
     /// The front nodes that were fenced, and paid nothing that the restore lacks.
     complete_payers: BTreeSet<NodePubkey>,
+    /// The front nodes that the restore read, or whose journals it awaits.
+    front_nodes: BTreeSet<NodePubkey>,
+    /// The [`State::incomplete_nodes`] of earlier restores whose payments were not reconciled.
+    earlier_nodes: BTreeSet<NodePubkey>,
     /// Whether every payment that the restore may lack has a signed tag.
     has_signed_tags: bool,
     /// The sequence number and time that an earlier generation gave to each event that was recovered late.
@@ -54,6 +58,8 @@ pub struct Takeover {
     pub unresolved: BTreeMap<(PaymentHash, NodePubkey), String>,
     /// The front nodes that were fenced, and paid nothing that the restored state lacks.
     pub complete_payers: BTreeSet<NodePubkey>,
+    /// The front nodes that the restore read, or that the backup or a journal names.
+    pub front_nodes: BTreeSet<NodePubkey>,
 }
 
 impl Lineage {
@@ -150,6 +156,28 @@ impl State {
         self.recovery.lineage.complete_payers.contains(node)
     }
 
+    /// Returns whether the restore read this front node's journal or left a gap for it.
+    #[must_use]
+    pub fn is_known_to_restore(&self, node: &NodePubkey) -> bool {
+        self.recovery.lineage.front_nodes.contains(node)
+    }
+
+    /// Returns the lost cluster's front nodes without [`Self::has_all_payments_of`], each with its alias or public key.
+    /// Any of them may have been given the right to pay in the part of the Raft log that is missing.
+    #[must_use]
+    pub fn incomplete_nodes(&self) -> BTreeMap<NodePubkey, String> {
+        let Recovery { lineage, gaps, .. } = &self.recovery;
+        let name = |node: NodePubkey| {
+            let in_gap = gaps.iter().find(|gap| gap.node == Some(node) && !gap.alias.is_empty());
+            let alias =
+                self.front_node(&node).map(|front| &front.alias).or_else(|| in_gap.map(|gap| &gap.alias));
+            (node, alias.map_or_else(|| node.to_string(), String::clone))
+        };
+        let known = lineage.front_nodes.union(&lineage.earlier_nodes).copied();
+        let all = known.chain(gaps.iter().filter_map(|gap| gap.node));
+        all.filter(|node| !self.has_all_payments_of(node)).map(name).collect()
+    }
+
     /// Returns whether every outgoing payment that the restore may lack has a signed tag.
     #[must_use]
     pub fn lacks_only_signed_payments(&self) -> bool {
@@ -164,11 +192,13 @@ impl State {
 
     /// Records a restore of this state. Call it before anything else changes the state.
     #[doc(hidden)]
-    pub fn begin_lineage(&mut self, Takeover { token, unread, unresolved, mut complete_payers }: Takeover) {
+    pub fn begin_lineage(&mut self, takeover: Takeover) {
+        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes } = takeover;
         let origin = self.origin();
         let is_reconciled = !self.needs_payment_reconciliation();
         let has_signed_tags = self.feature_level() >= level::LINEAGE
             && (is_reconciled || self.recovery.lineage.has_signed_tags);
+        let earlier_nodes = self.incomplete_nodes().into_keys().filter(|_| !is_reconciled).collect();
         let former = std::mem::take(&mut self.recovery.lineage);
         if !is_reconciled {
             complete_payers.retain(|node| former.complete_payers.contains(node));
@@ -181,6 +211,8 @@ impl State {
             is_wait_ended: false,
             missing_payments: 0,
             complete_payers,
+            front_nodes,
+            earlier_nodes,
             has_signed_tags,
             original_events: former.original_events,
         };
