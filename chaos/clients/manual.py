@@ -43,8 +43,10 @@ def renew(cluster, files):
     """Clients keep connecting with the file that they were given before a renewal."""
     installed, address = files / "installed.pem", cluster.replicas[0]["grpc"]
     shutil.copy(cluster.certificate, installed)
+    raft = Path(cluster.certificate).parent / "replica-1" / "raft.pem"
+    former = raft.read_bytes()
     cluster.renew_certificates()
-    assert installed.read_bytes() != Path(cluster.certificate).read_bytes(), "the certificate was not renewed"
+    assert raft.read_bytes() != former, "the certificate was not renewed"
     clients = [
         ["curl", "-sS", "--fail", "--cacert", installed, f"https://{address}/v1/state"],
         ["lncli", f"--rpcserver={address}", f"--tlscertpath={installed}", f"--macaroonpath={cluster.macaroon('admin')}", "getinfo"],

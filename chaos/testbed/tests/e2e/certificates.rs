@@ -69,7 +69,7 @@ async fn one_command_renews_five_replicas_under_payments_and_locks_no_client_out
     let (operator, client) = (elsewhere(&world, "operator"), elsewhere(&world, "client"));
     let payments = BackgroundPayments::start(&world);
     assert_eq!(renew(&world, &operator, &[]).await, ["renewed"; 5]);
-    assert_eq!((presenting(&world, &client).await, presenting(&world, &operator).await), (0, 5));
+    assert_eq!((presenting(&world, &client).await, presenting(&world, &operator).await), (5, 5));
     assert_eq!(serving(&world, &client).await, 5);
     payments.wait_for_more(2).await;
     payments.stop().await;

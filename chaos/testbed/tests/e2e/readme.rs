@@ -145,11 +145,8 @@ async fn after(machine: &mut DocCommandRunner, block: &CodeBlock) -> Result<(), 
             machine.ended_well(3).await?;
         }
         ("Renew a replica's certificates", _) => {
-            for what in ["api", "raft"] {
-                let line = format!("reloaded: new connections use it what=\"{what}\"");
-                poll_until(&line, RELOADED_MAX, async || machine.log(1).contains(&line).then_some(()))
-                    .await?;
-            }
+            let line = "reloaded: new connections use it what=\"raft\"";
+            poll_until(line, RELOADED_MAX, async || machine.log(1).contains(line).then_some(())).await?;
         }
         _ => {}
     }

@@ -18,7 +18,9 @@ use std::path::{Path, PathBuf};
 /// `muxcli certificates …`
 #[derive(Debug, Subcommand)]
 pub enum CertificatesCommand {
-    /// Renew the Raft and API certificates of every replica, without a restart. Safe to repeat.
+    /// Renew the certificates of every replica, without a restart. Safe to repeat.
+    ///
+    /// The API's certificate lasts as long as its CA, and stays until you pass --clients-updated.
     ///
     /// Without --config, the cluster directory provides the defaults for --rpc, --tls-cert and --macaroon. One reachable
     /// replica is enough. The exit code is 1 if a member was not renewed.

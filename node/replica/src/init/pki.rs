@@ -26,7 +26,7 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Validity of a CA certificate, in days. It can be long because the CA signs only one cluster's replicas and its key
 /// is stored separately.
 const AUTHORITY_DAYS: u32 = 20 * 365;
-/// Validity of a leaf certificate in days, chosen to outlast the hardware. `mux_certificate_expiry_timestamp_seconds`
+/// Validity of a leaf certificate in days, except for those of an API CA. `mux_certificate_expiry_timestamp_seconds`
 /// exposes the expiry.
 const LEAF_DAYS: u32 = 5 * 365;
 
@@ -105,7 +105,7 @@ impl CertificateAuthority {
         self.chain.iter().any(|cross| cross.is_issued_by(ca))
     }
 
-    /// Returns whether this CA expires before a certificate that is issued now would.
+    /// Returns whether this CA expires within the validity of a new Raft certificate.
     pub(super) fn expires_soon(&self) -> bool {
         self.expiry() < SystemTime::now() + DAY * LEAF_DAYS
     }
@@ -146,8 +146,8 @@ impl CertificateAuthority {
         let mut params = leaf_params(name, hosts)?;
         params.use_authority_key_identifier_extension = true;
         let rest = if self.own.is_api_ca() {
-            // Clients also check the CA's dates, but only the first certificate's expiry is monitored.
-            params.not_after = params.not_after.min(self.expiry().into());
+            // Some clients pin this certificate, so it lasts as long as its CA. Only the first one's expiry is monitored.
+            params.not_after = self.expiry().into();
             self.own.pem()
         } else {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);

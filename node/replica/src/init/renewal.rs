@@ -1,6 +1,7 @@
 //! Renews the certificates of a running cluster from the directory that has its CA keys.
 //!
-//! A replica keeps a key for as long as its CA stays. After a CA is replaced, it gets a certificate for a new key:
+//! A replica keeps a key for as long as its CA stays. It also keeps its API certificate, which some clients pin. After a
+//! CA is replaced, it gets a certificate for a new key:
 //!
 //! * A new Raft CA is certified by the old one, so replicas can change in any order. When all have, they stop trusting
 //!   the old CA and close their connections.
@@ -32,7 +33,7 @@ pub trait CertificateConnection: Send + Sync {
     async fn install(&self, request: InstallCertificatesRequest) -> anyhow::Result<()>;
 }
 
-/// What a renewal does besides extending the certificates.
+/// What a renewal does besides extending the Raft certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenewalMode {
     /// Nothing, except that it continues an unfinished replacement of the Raft CA.
@@ -46,9 +47,9 @@ pub enum RenewalMode {
 /// Where a replica's API certificate comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApiIssuer {
-    /// The directory's API CA.
+    /// The directory's API CA. The certificate lasts as long as that CA, and needs no renewal.
     Current,
-    /// An earlier API CA, or the certificate is self-signed. Clients may trust nothing else.
+    /// An earlier API CA, or the certificate is self-signed or expires before its CA. Clients may trust nothing else.
     Former,
     /// The directory does not know the issuer, so a renewal leaves the certificate alone.
     Other,
@@ -61,7 +62,7 @@ pub struct RenewedReplica {
     pub raft_expires_at_ms: u64,
     /// The expiry of the API certificate.
     pub api_expires_at_ms: u64,
-    /// The API certificate was renewed only if this is [`ApiIssuer::Current`].
+    /// The API certificate needs no further step only if this is [`ApiIssuer::Current`].
     pub api_issuer: ApiIssuer,
 }
 
@@ -153,15 +154,32 @@ fn client_steps(directory: &ClusterDirectory, served: &[Certificate], has_switch
             "The API keeps its old certificate and key until its clients trust the new CA. Give {bundle} to every \
              client, and then run: muxcli certificates renew --dir {dir} --clients-updated"
         ));
+        steps.push(if directory.has_replaced_keys() {
+            "That run creates new keys. It locks out a client that pins the certificate itself, as BTCPay Server does, \
+             until you give it api.pem again."
+                .to_owned()
+        } else {
+            "That run locks out a client that pins a fingerprint instead of the file. In BTCPay Server, first replace \
+             certthumbprint with certfilepath."
+                .to_owned()
+        });
     } else if has_switched {
-        steps.push(format!(
-            "Give {bundle} to every client again: a client accepts the old API key until it has this version. On \
-             Kubernetes, replace the Secret now, because the chart's Jobs take their certificate from it."
-        ));
+        if directory.has_replaced_keys() {
+            steps.push(format!(
+                "Give {bundle} to every client again: a client accepts the old API key until it has this version."
+            ));
+        }
+        steps.push(
+            "On Kubernetes, replace the Secret now, because the chart's Jobs take their certificate from it."
+                .into(),
+        );
     }
-    if directory.has_issuer(served, ApiIssuer::Current) {
+    if served
+        .iter()
+        .any(|leaf| directory.api_issuer(leaf) == ApiIssuer::Current && !directory.was_given(leaf))
+    {
         steps.push(format!(
-            "A client that compares the certificate itself and not its CA, as BTCPay Server does, needs {bundle} now."
+            "A client that pins the certificate itself and not its CA, as BTCPay Server does, needs {bundle} now."
         ));
     }
     steps

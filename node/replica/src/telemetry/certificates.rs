@@ -175,7 +175,7 @@ mod tests {
         let seconds =
             not_after(&CertificateFile { name: "api".into(), source: path.clone().into() }).unwrap();
         let days = (u64::try_from(seconds).unwrap() - now) / 86_400;
-        assert!((1_800..=1_830).contains(&days), "{days}");
+        assert!((7_280..=7_310).contains(&days), "{days}");
         std::fs::write(&path, "no certificate").unwrap();
         assert!(not_after(&CertificateFile { name: "api".into(), source: path.into() }).is_err());
     }

@@ -49,8 +49,8 @@ pub(super) struct ClusterDirectory {
     api_ca: Option<CertificateAuthority>,
     /// What clients may have been given so far: `api.pem` and the API certificates in the replicas' directories.
     known: Vec<Certificate>,
-    /// Whether `api.pem` had the API CA before this renewal.
-    has_bundle: bool,
+    /// The certificates that `api.pem` had before this renewal.
+    given: Vec<Certificate>,
     /// The API chains of this renewal by key and names, so that replicas which shared a certificate still do.
     issued: BTreeMap<(Vec<u8>, Vec<String>), String>,
     lock: File,
@@ -84,12 +84,12 @@ impl ClusterDirectory {
         let replicas = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("replica-"));
         let mut replica_dirs: Vec<PathBuf> = replicas.map(|entry| entry.path()).collect();
         replica_dirs.sort();
-        let mut known = Certificate::all_in_file(&path.join("api.pem"));
-        let has_bundle = api_ca.as_ref().is_some_and(|ca| known.contains(&ca.own));
+        let given = Certificate::all_in_file(&path.join("api.pem"));
+        let mut known = given.clone();
         let stored = replica_dirs.iter().flat_map(|dir| Certificate::all_in_file(&dir.join("api.pem")));
         known.extend(stored.filter(is_own).chain(api_ca.as_ref().map(|ca| ca.own.clone())));
         let (path, issued) = (path.to_owned(), BTreeMap::new());
-        Ok(Self { path, replica_dirs, raft_ca, api_ca, known, has_bundle, issued, lock })
+        Ok(Self { path, replica_dirs, raft_ca, api_ca, known, given, issued, lock })
     }
 
     /// Returns whether `ca.pem` still lists a Raft CA that was replaced.
@@ -107,7 +107,8 @@ impl ClusterDirectory {
 
     pub(super) fn api_issuer(&self, leaf: &Certificate) -> ApiIssuer {
         let vouches = |known: &Certificate| (known == leaf || known.is_api_ca()) && leaf.is_issued_by(known);
-        if self.api_ca.as_ref().is_some_and(|ca| leaf.is_issued_by(&ca.own)) {
+        let is_current = |ca: &Certificate| leaf.is_issued_by(ca) && leaf.expires_at_ms >= ca.expires_at_ms;
+        if self.api_ca.as_ref().is_some_and(|ca| is_current(&ca.own)) {
             ApiIssuer::Current
         } else if !leaf.is_ca && self.known.iter().any(vouches) {
             ApiIssuer::Former
@@ -118,6 +119,36 @@ impl ClusterDirectory {
 
     pub(super) fn has_issuer(&self, leaves: &[Certificate], issuer: ApiIssuer) -> bool {
         leaves.iter().any(|leaf| self.api_issuer(leaf) == issuer)
+    }
+
+    /// Returns whether `api.pem` had this certificate before the renewal.
+    pub(super) fn was_given(&self, certificate: &Certificate) -> bool {
+        self.given.contains(certificate)
+    }
+
+    /// Returns whether the keys were ever replaced. An API key is then never certified again, because it may have leaked.
+    pub(super) fn has_replaced_keys(&self) -> bool {
+        !self.raft_ca.chain.is_empty()
+    }
+
+    /// Returns the chain in `api.pem` that has the key and the names of `old`, from the API CA.
+    fn prepared_successor(&self, old: &Certificate) -> Option<String> {
+        let next = self.known.iter().find(|next| {
+            next.key_info == old.key_info
+                && old.hosts.iter().all(|host| next.hosts.contains(host))
+                && self.api_issuer(next) == ApiIssuer::Current
+        })?;
+        Some([next.pem(), self.api_ca.as_ref()?.own.pem()].concat())
+    }
+
+    /// Returns whether to replace an API certificate now. The clients that have the CA need not wait for an expired one.
+    fn is_due(&self, leaf: &Certificate, switches_api: bool) -> bool {
+        let is_expired = leaf.expires_at_ms <= SystemClock::new().wall_ms();
+        self.api_issuer(leaf) == ApiIssuer::Former
+            && self
+                .api_ca
+                .as_ref()
+                .is_some_and(|ca| switches_api || (is_expired && leaf.is_issued_by(&ca.own)))
     }
 
     /// Checks that a response is from the member that was asked, and for this request. An expired certificate is accepted.
@@ -167,18 +198,34 @@ impl ClusterDirectory {
         Ok(())
     }
 
-    /// Creates the API CA of a cluster that has self-signed certificates.
+    /// Creates the API CA of a cluster that has self-signed certificates. Also issues their successors for `api.pem`, so
+    /// that clients which compare certificates accept them when the replicas change.
     pub(super) fn prepare_api_ca(&mut self, mode: RenewalMode, served: &[Certificate]) -> anyhow::Result<()> {
         let awaits_clients = self.has_issuer(served, ApiIssuer::Former);
+        let has_bundle = self.api_ca.as_ref().is_some_and(|ca| self.was_given(&ca.own));
         ensure!(
-            mode != RenewalMode::ClientsUpdated || self.has_bundle || !awaits_clients,
+            mode != RenewalMode::ClientsUpdated || has_bundle || !awaits_clients,
             "the clients cannot trust the API CA yet, because it is not in api.pem: run the command without \
              --clients-updated first"
         );
         if self.api_ca.is_none() && awaits_clients {
             self.create_api_ca()?;
         }
+        if self.has_replaced_keys() || !awaits_clients {
+            return Ok(());
+        }
+        for old in [served.to_vec(), self.stored_leaves()].concat() {
+            if self.api_issuer(&old) == ApiIssuer::Former && self.prepared_successor(&old).is_none() {
+                let chain = self.renew_api(&old, &old.key_info)?;
+                self.known.extend(Certificate::first_in(&chain));
+            }
+        }
         Ok(())
+    }
+
+    /// Returns the API certificates in the replicas' directories.
+    fn stored_leaves(&self) -> Vec<Certificate> {
+        self.replica_dirs.iter().filter_map(|dir| Certificate::first_in_file(&dir.join("api.pem"))).collect()
     }
 
     fn create_api_ca(&mut self) -> anyhow::Result<()> {
@@ -201,11 +248,12 @@ impl ClusterDirectory {
         }
         let key: &[u8] = if raft.is_issued_by(own) { &raft.key_info } else { &message.new_raft_key };
         order.raft_cert = self.raft_ca.renew(raft, key)?;
-        order.api_cert = match self.api_issuer(api) {
-            ApiIssuer::Current => self.renew_api(api, &api.key_info)?,
-            ApiIssuer::Former if switches_api => self.renew_api(api, &message.new_api_key)?,
-            ApiIssuer::Former | ApiIssuer::Other => String::new(),
-        };
+        if self.is_due(api, switches_api) {
+            order.api_cert = match self.prepared_successor(api) {
+                Some(chain) => chain,
+                None => self.renew_api(api, &message.new_api_key)?,
+            };
+        }
         Ok(order)
     }
 
@@ -247,13 +295,15 @@ impl ClusterDirectory {
                     replace_pair(&raft, &self.raft_ca.renew(&old, &key.subject_public_key_info())?, &key)?;
                 }
             }
-            let Some(old) = Certificate::first_in_file(&api) else { continue };
-            match self.api_issuer(&old) {
-                ApiIssuer::Current => replace_file(&api, &self.renew_api(&old, &old.key_info)?, PUBLIC_MODE)?,
-                ApiIssuer::Former if switches_api && self.api_ca.is_some() => {
-                    replace_pair(&api, &self.renew_api(&old, &api_key.subject_public_key_info())?, &api_key)?;
+            let Some(old) = Certificate::first_in_file(&api).filter(|old| self.is_due(old, switches_api))
+            else {
+                continue;
+            };
+            match self.prepared_successor(&old) {
+                Some(chain) => replace_file(&api, &chain, PUBLIC_MODE)?,
+                None => {
+                    replace_pair(&api, &self.renew_api(&old, &api_key.subject_public_key_info())?, &api_key)?
                 }
-                ApiIssuer::Former | ApiIssuer::Other => {}
             }
         }
         Ok(())
@@ -264,9 +314,8 @@ impl ClusterDirectory {
     pub(super) fn save_client_bundle(&self, served: &[Certificate], is_settled: bool) -> anyhow::Result<()> {
         let Some(ca) = &self.api_ca else { return Ok(()) };
         let earlier = self.known.iter().filter(|known| !is_settled || !is_own(known)).cloned();
-        let stored =
-            self.replica_dirs.iter().filter_map(|dir| Certificate::first_in_file(&dir.join("api.pem")));
-        let in_use = served.iter().cloned().chain(stored).filter(|leaf| leaf.is_issued_by(&ca.own));
+        let in_use =
+            served.iter().cloned().chain(self.stored_leaves()).filter(|leaf| leaf.is_issued_by(&ca.own));
         let mut bundle = Vec::new();
         for certificate in earlier.chain([ca.own.clone()]).chain(in_use) {
             if !bundle.contains(&certificate) {

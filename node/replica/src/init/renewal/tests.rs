@@ -188,6 +188,11 @@ impl TestCluster {
         IDS.into_iter().all(|id| accepts(trusted, &self.api(id), "localhost"))
     }
 
+    /// Checks as BTCPay Server does with `certfilepath`.
+    fn presents_certificates_of(&self, pinned: &[u8]) -> bool {
+        IDS.into_iter().all(|id| Certificate::all_in(pinned).contains(&leaf(&self.api(id))))
+    }
+
     fn is_accepted_by(&self, trusted: &[u8]) -> bool {
         IDS.into_iter().all(|id| accepts(trusted, &self.raft(id), &format!("replica-{id}.mux")))
     }
@@ -218,11 +223,11 @@ async fn a_renewal_keeps_keys_and_names_and_clients_keep_their_file() {
     let (installed, ca, api, raft) =
         (cluster.file("api.pem"), cluster.file("ca.pem"), cluster.api(2), cluster.raft(2));
     assert_eq!(cluster.renew(Extend).await, [Some(Current); 3]);
-    for (old, new) in [(api, cluster.api(2)), (raft, cluster.raft(2))] {
-        let (old, new) = (leaf(&old), leaf(&new));
-        assert_ne!(old, new);
-        assert_eq!((old.key_info, old.hosts, old.name), (new.key_info, new.hosts, new.name));
-    }
+    let (old, new) = (leaf(&raft), leaf(&cluster.raft(2)));
+    assert_ne!(old, new);
+    assert_eq!((old.key_info, old.hosts, old.name), (new.key_info, new.hosts, new.name));
+    assert!(cluster.api(2) == api && cluster.presents_certificates_of(&installed));
+    assert_eq!(leaf(&api).expires_at_ms, leaf(&cluster.file(API_CA_CERT)).expires_at_ms);
     assert!(cluster.serves_clients_of(&installed) && cluster.is_accepted_by(&ca));
     assert!(cluster.serves_clients_of(leaf(&installed).pem().as_bytes()), "the first certificate is enough");
     assert_eq!(Certificate::all_in(&cluster.file("api.pem")), Certificate::for_clients(&cluster.api(3)));
@@ -235,20 +240,26 @@ async fn renewed_certificates_survive_a_restart_until_the_configured_file_change
     let cluster = TestCluster::new();
     cluster.renew(Extend).await;
     let (api, raft) = (cluster.api(1), cluster.raft(1));
-    let configured = cluster.machine(1).join("api.pem");
+    let configured = cluster.machine(1).join("raft.pem");
     fs::write(&configured, fs::read_to_string(&configured).unwrap().replace('\n', "\r\n")).unwrap();
     cluster.start(1);
     assert_eq!((&cluster.api(1), &cluster.raft(1)), (&api, &raft), "other line ends are no change");
 
     let own = CertificateAuthority::new("company").unwrap().replica_certificate(9, Vec::new()).unwrap();
-    fs::write(&configured, &own.cert).unwrap();
+    fs::write(cluster.machine(1).join("api.pem"), &own.cert).unwrap();
     fs::write(cluster.machine(1).join("api.key"), &own.key).unwrap();
     cluster.start(1);
     assert_eq!((cluster.api(1), cluster.raft(1)), (own.cert.clone().into_bytes(), raft));
     assert_eq!(cluster.renew(ClientsUpdated).await, [Some(Other), Some(Current), Some(Current)]);
     assert_eq!(cluster.api(1), own.cert.into_bytes());
     let stored = fs::read_dir(cluster.machine(1).join("data/renewed-certificates")).unwrap();
-    assert_eq!(stored.count(), 1, "only the Raft certificate is left");
+    assert_eq!(stored.count(), 1, "only the Raft certificate is stored");
+
+    cluster.renew(Extend).await;
+    let renewed = cluster.raft(1);
+    fs::copy(cluster.dir.join("replica-1/raft.pem"), &configured).unwrap();
+    cluster.start(1);
+    assert!(cluster.raft(1) != renewed && cluster.raft(1) == cluster.file("replica-1/raft.pem"));
 }
 
 #[tokio::test]
@@ -261,7 +272,7 @@ async fn a_self_signed_certificate_is_served_until_the_clients_have_the_bundle()
     assert_eq!(cluster.renew(Extend).await, [Some(Former); 3]);
     assert_eq!(cluster.file("api.pem"), bundle, "the clients may already have it");
     assert!(cluster.api(2) == pinned && cluster.file("replica-2/api.pem") == pinned);
-    assert!(cluster.serves_clients_of(&bundle));
+    assert!(cluster.serves_clients_of(&bundle) && cluster.presents_certificates_of(&bundle));
 
     cluster.stop(3);
     assert_eq!(cluster.renew(ClientsUpdated).await, [Some(Current), Some(Current), None]);
@@ -269,7 +280,24 @@ async fn a_self_signed_certificate_is_served_until_the_clients_have_the_bundle()
     assert!(cluster.serves_clients_of(&bundle) && cluster.serves_clients_of(&cluster.file("api.pem")));
     assert_eq!(cluster.renew(ClientsUpdated).await, [Some(Current); 3]);
     assert!(cluster.serves_clients_of(&bundle) && cluster.serves_clients_of(&cluster.file("api.pem")));
+    assert!(cluster.presents_certificates_of(&bundle) && cluster.file("replica-3/api.pem") == cluster.api(3));
     assert!(!accepts(&cluster.file("api.pem"), &pinned, "localhost"));
+}
+
+#[tokio::test]
+async fn a_replacement_announces_the_lockout_and_certifies_no_old_api_key() {
+    let cluster = TestCluster::self_signed();
+    let leaked = leaf(&cluster.api(1)).key_info;
+    let says = async |mode: RenewalMode, part: &str| {
+        cluster.try_renew(mode).await.unwrap().next_steps.iter().any(|step| step.contains(part))
+    };
+    assert!(says(Extend, "replace certthumbprint with certfilepath").await);
+    assert!(says(ReplaceKeys, "creates new keys. It locks out").await);
+    assert!(says(Extend, "creates new keys. It locks out").await);
+    assert!(says(ClientsUpdated, "as BTCPay Server does, needs").await);
+    assert!(Certificate::all_in(&cluster.file("api.pem")).iter().all(|one| one.key_info != leaked));
+    assert!(cluster.presents_certificates_of(&cluster.file("api.pem")));
+    assert!(!says(Extend, "BTCPay Server").await);
 }
 
 #[tokio::test]
