@@ -45,7 +45,11 @@ fn path_start(text: &str, slash: usize) -> Option<usize> {
     let starts_word = before.chars().next_back().is_none_or(|c| c.is_whitespace() || "\"'`([=".contains(c));
     let word = text[slash..].split(char::is_whitespace).next()?;
     let is_route = is_grpc_method(word) || ROUTES.iter().any(|route| word.starts_with(route));
-    ((starts_word || before.ends_with("://")) && word != "/" && !is_route).then_some(before.len())
+    // A link names its macaroon by a pseudo-path, which ends with the file.
+    let prefix = before.rsplit(char::is_whitespace).next()?;
+    let is_macaroon = prefix.ends_with(':') && (prefix == "added:" || prefix.starts_with("joined:"));
+    ((starts_word || is_macaroon || before.ends_with("://")) && word != "/" && !is_route)
+        .then_some(before.len())
 }
 
 /// Returns whether `word` has the form `/package.Service/Method`.
@@ -69,6 +73,8 @@ mod tests {
             ),
             ("/data: no space left on device", ""),
             ("macaroon file /home/jo/My Nodes/alice.macaroon: not found", "macaroon file "),
+            ("macaroon file added:/etc/mux/carol.macaroon: not found", "macaroon file added:"),
+            ("macaroon file joined:1:=2:/etc/mux/a.join#macaroon", "macaroon file joined:1:=2:"),
             ("Io(\"/srv/mux.d/Archive\")", "Io"),
             ("open ../lnd/channel.db: permission denied", "open "),
             ("cannot create ~/.lnd", "cannot create "),
