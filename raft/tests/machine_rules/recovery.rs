@@ -404,6 +404,20 @@ fn a_node_whose_raft_log_is_missing_stays_a_possible_payer_even_if_it_is_unknown
     assert!(new.state.incomplete_nodes().contains_key(&node(2)), "a second restore forgets none");
 }
 
+#[test]
+fn one_whole_copy_of_the_raft_log_clears_the_other_nodes_unless_a_journal_shows_later_entries() {
+    for (later_ms, is_cleared) in [(1_000, true), (120_000, false)] {
+        let old = raised(2);
+        let takeover =
+            Takeover { complete_payers: [node(1)].into(), has_whole_log: true, ..Takeover::default() };
+        let mut restore = Restore { takeover: Some(takeover), ..Restore::backup_of(&old) };
+        let mut record = old.state.cluster_record();
+        record.origin.time_ms += later_ms;
+        restore.records.push(JournalRecord::Cluster(record));
+        assert_eq!(restore.start_unconnected().0.state.incomplete_nodes().is_empty(), is_cleared);
+    }
+}
+
 /// `MUX_WRITE_FIXTURES=1` writes the files, which must not change once level 12 is released.
 #[test]
 fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {

@@ -23,6 +23,8 @@ pub struct Effective {
     pub fronts: BTreeMap<NodePubkey, FrontNodeConfig>,
     /// The nodes that have a paying macaroon, including removed ones.
     pub paying: BTreeMap<NodePubkey, PayingMacaroon>,
+    /// Whether the Raft log, and not only the configuration, has given a node the right to pay.
+    has_logged_payer: bool,
     pub webhook_networks: Vec<Network>,
     /// The keys of the records that are ignored because their MAC is wrong.
     pub rejected: Vec<String>,
@@ -46,6 +48,18 @@ impl Effective {
     pub fn possible_payers(&self) -> BTreeSet<NodePubkey> {
         let present = self.paying.keys().filter(|node| self.fronts.contains_key(*node));
         present.copied().chain(self.sending_nodes()).collect()
+    }
+
+    /// Returns the nodes besides [`Self::possible_payers`] that may have paid before a restore, with their names. In a
+    /// cluster whose configuration names all payers, those are only the nodes that may have been joined since the backup.
+    pub fn doubtful_payers(&self, state: &State) -> BTreeMap<NodePubkey, String> {
+        // Signed tags came with the same feature level as the right to pay in the Raft log.
+        let may_be_joined = |node: &NodePubkey| {
+            state.lacks_only_signed_payments() && state.all_front_nodes().all(|front| front.node != *node)
+        };
+        let (mut nodes, payers) = (state.incomplete_nodes(), self.possible_payers());
+        nodes.retain(|node, _| !payers.contains(node) && (self.has_logged_payer || may_be_joined(node)));
+        nodes
     }
 
     pub fn may_pay(&self, node: &NodePubkey) -> bool {
@@ -92,6 +106,7 @@ pub(super) fn merge(
         effective.fronts.extend(front.map(|front| (node, front)));
         effective.paying.extend(paying(local, state, &node, terms).map(|paying| (node, paying)));
     }
+    effective.has_logged_payer = effective.paying.keys().any(|node| local.paying_file(state, node).is_none());
     effective
 }
 

@@ -153,6 +153,21 @@ fn a_reconciliation_reads_a_node_until_it_is_both_turned_off_and_removed() {
 }
 
 #[test]
+fn a_node_without_its_raft_log_is_a_doubtful_payer_only_if_the_log_can_have_let_it_pay() {
+    let (dir, bob, unknown) = (tempfile::tempdir().unwrap(), NodePubkey([3; 33]), NodePubkey([4; 33]));
+    for (is_in_files, expected) in [(true, vec![unknown]), (false, vec![bob, unknown])] {
+        let files = with_alice(dir.path(), &certificate(), true, false);
+        let replica = Replica::new(if is_in_files { files } else { LocalDefinition::default() });
+        replica.join(request("file:1", "A", !is_in_files, true)).unwrap();
+        let policy = FrontNodePolicy { scid: 2, ..POLICY };
+        replica.run(Command::PutFrontNode { node: bob, alias: "bob".into(), policy });
+        let mut state = replica.read(|_, state| state.clone());
+        state.begin_lineage(Takeover { front_nodes: [NODE, bob, unknown].into(), ..Takeover::default() });
+        assert!(replica.definition.refresh(&state).doubtful_payers(&state).into_keys().eq(expected));
+    }
+}
+
+#[test]
 fn a_record_with_another_key_or_for_other_endpoints_is_ignored_and_reported() {
     let replica = Replica::new(LocalDefinition::default());
     let forger = Definition::new(LocalDefinition::default(), key(2));

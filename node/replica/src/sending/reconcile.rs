@@ -53,7 +53,9 @@ impl Sender {
             let is_complete =
                 |node| self.read(|state| state.has_all_payments_of(node)) && paying.is_behind_fence(node);
             let nodes = self.nodes_to_read(paying);
-            !nodes.is_empty() && nodes.iter().all(is_complete) && self.require_all_read(&nodes, &[]).is_ok()
+            !nodes.is_empty()
+                && nodes.iter().all(is_complete)
+                && self.require_all_read(paying, &nodes, &[]).is_ok()
         };
         if is_due
             && self.nodes().is_some_and(is_safe)
@@ -85,9 +87,21 @@ impl Sender {
     }
 
     /// Fails if a node that is neither read nor skipped may have been set up for sending in entries that are lost.
-    fn require_all_read(&self, read: &BTreeSet<NodePubkey>, skipped: &[String]) -> Result<(), SendError> {
-        let mut left = self.read(State::incomplete_nodes);
-        left.retain(|node, name| !read.contains(node) && !skipped.contains(name));
+    fn require_all_read(
+        &self,
+        paying: &PayingNodes,
+        read: &BTreeSet<NodePubkey>,
+        skipped: &[String],
+    ) -> Result<(), SendError> {
+        let effective = paying.effective();
+        let mut left = self.read(|state| effective.doubtful_payers(state));
+        // A node that was joined for sending during the reconciliation has not been read.
+        if let Some(node) = effective.possible_payers().difference(read).next() {
+            return Err(self.unreadable(node, "it was set up for sending meanwhile, so repeat the command"));
+        }
+        left.retain(|node, name| {
+            !read.contains(node) && !skipped.contains(name) && !skipped.contains(&node.to_string())
+        });
         if left.is_empty() {
             return Ok(());
         }
@@ -115,7 +129,7 @@ impl Sender {
         let nodes = self.nodes_to_read(paying);
         let failed = |node, why: anyhow::Error| self.unreadable(node, &format!("{why:#}"));
         // Fail before the long wait if a node is missing or unusable.
-        self.require_all_read(&nodes, skipped)?;
+        self.require_all_read(paying, &nodes, skipped)?;
         for node in &nodes {
             self.list(node, 0).await.map_err(|why| failed(node, why.into()))?;
         }
@@ -132,7 +146,7 @@ impl Sender {
             adopted += u64::from(self.adopt(found).await?);
         }
         // A journal that was read meanwhile may name another node.
-        self.require_all_read(&nodes, skipped)?;
+        self.require_all_read(paying, &nodes, skipped)?;
         self.commit(SendingCommand::Reconcile, Instant::now() + CALL_TIMEOUT).await?;
         Ok(adopted)
     }

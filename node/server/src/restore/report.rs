@@ -206,8 +206,7 @@ impl Report<'_> {
         let paying = definition.possible_payers();
         let used =
             self.state.nodes_used_for_sending().iter().filter(|node| self.state.front_node(node).is_some());
-        let mut others = self.state.incomplete_nodes();
-        others.retain(|node, _| !paying.contains(node));
+        let others = definition.doubtful_payers(self.state);
         let is_automatic = !paying.is_empty()
             && others.is_empty()
             && paying
@@ -222,7 +221,8 @@ impl Report<'_> {
             others
         } else {
             format!(
-                " Join {} again if set up for sending since, or else add --skip with each name.",
+                " These nodes may have been set up for sending since the backup: {}. Join each one that was, and pass \
+                 the others as --skip.",
                 line(&others)
             )
         };

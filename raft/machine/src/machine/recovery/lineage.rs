@@ -39,6 +39,8 @@ pub(in crate::machine) struct Lineage {
     complete_payers: BTreeSet<NodePubkey>,
     /// The front nodes that the restore read, or whose journals it awaits.
     front_nodes: BTreeSet<NodePubkey>,
+    /// See [`Takeover::has_whole_log`].
+    has_whole_log: bool,
     /// The [`State::incomplete_nodes`] of earlier restores whose payments were not reconciled.
     earlier_nodes: BTreeSet<NodePubkey>,
     /// Whether every payment that the restore may lack has a signed tag.
@@ -60,6 +62,8 @@ pub struct Takeover {
     pub complete_payers: BTreeSet<NodePubkey>,
     /// The front nodes that the restore read, or that the backup or a journal names.
     pub front_nodes: BTreeSet<NodePubkey>,
+    /// Whether the replay reached the end of a fenced proxy's copy of the Raft log, and nothing shows later entries.
+    pub has_whole_log: bool,
 }
 
 impl Lineage {
@@ -162,8 +166,8 @@ impl State {
         self.recovery.lineage.front_nodes.contains(node)
     }
 
-    /// Returns the lost cluster's front nodes without [`Self::has_all_payments_of`], each with its alias or public key.
-    /// Any of them may have been given the right to pay in the part of the Raft log that is missing.
+    /// Returns the lost cluster's front nodes that may have got the right to pay in entries that the restore lacks, each
+    /// with its alias or public key.
     #[must_use]
     pub fn incomplete_nodes(&self) -> BTreeMap<NodePubkey, String> {
         let Recovery { lineage, gaps, .. } = &self.recovery;
@@ -173,8 +177,11 @@ impl State {
                 self.front_node(&node).map(|front| &front.alias).or_else(|| in_gap.map(|gap| &gap.alias));
             (node, alias.map_or_else(|| node.to_string(), String::clone))
         };
-        let known = lineage.front_nodes.union(&lineage.earlier_nodes).copied();
-        let all = known.chain(gaps.iter().filter_map(|gap| gap.node));
+        let known =
+            lineage.front_nodes.iter().filter(|_| !lineage.has_whole_log).chain(&lineage.earlier_nodes);
+        // A journal that was read after the restore can name more nodes.
+        let is_new = |node: &NodePubkey| !lineage.is_empty() && !self.is_known_to_restore(node);
+        let all = known.copied().chain(gaps.iter().filter_map(|gap| gap.node).filter(is_new));
         all.filter(|node| !self.has_all_payments_of(node)).map(name).collect()
     }
 
@@ -193,7 +200,8 @@ impl State {
     /// Records a restore of this state. Call it before anything else changes the state.
     #[doc(hidden)]
     pub fn begin_lineage(&mut self, takeover: Takeover) {
-        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes } = takeover;
+        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes, has_whole_log } =
+            takeover;
         let origin = self.origin();
         let is_reconciled = !self.needs_payment_reconciliation();
         let has_signed_tags = self.feature_level() >= level::LINEAGE
@@ -212,6 +220,7 @@ impl State {
             missing_payments: 0,
             complete_payers,
             front_nodes,
+            has_whole_log,
             earlier_nodes,
             has_signed_tags,
             original_events: former.original_events,
