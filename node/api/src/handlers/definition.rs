@@ -113,6 +113,14 @@ impl DefinitionService for DefinitionApi {
         Ok(Response::new(proto::SetSendingResponse {}))
     }
 
+    async fn add_front_node_as_budget_admin(
+        &self,
+        request: Request<proto::AddFrontNodeRequest>,
+    ) -> RpcResult<proto::AddFrontNodeResponse> {
+        require_budget_admin(&request)?;
+        front_nodes::add_front_node(&self.0, request).await
+    }
+
     async fn reconcile_skipping_nodes(
         &self,
         request: Request<proto::ReconcileSkippingNodesRequest>,

@@ -22,16 +22,17 @@ use muxd_common::macaroon::Macaroon;
 use muxd_front_node::{self as lnd, PinnedCertificates};
 use muxd_lightning::invoice::blocks_needed;
 use muxd_lightning::keys::policy_version;
-use muxd_replica::NodeWiring;
 use muxd_replica::config::{self, ALIAS_LEN_MAX, wrong_alias};
-use muxd_replica::definition::from_log;
+use muxd_replica::definition::{JoinRequest, from_log};
 use muxd_replica::joined::reference::{added_path, is_joined};
 use muxd_replica::link::LinkStatus;
+use muxd_replica::macaroon::PaymentCaller;
 use muxd_replica::sending::GuardedNet;
+use muxd_replica::{NodeWiring, audit};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 const ENDPOINTS_MAX: usize = 8;
 
@@ -53,7 +54,13 @@ pub(super) async fn add_front_node(
     context: &Context,
     request: Request<proto::AddFrontNodeRequest>,
 ) -> RpcResult<proto::AddFrontNodeResponse> {
-    let deadline = deadline(request.metadata());
+    audit::describe(&request, |add| {
+        let addresses: Vec<&str> = add.endpoints.iter().map(|one| one.address.as_str()).collect();
+        let file = audit::path(&add.macaroon_path);
+        format!("front node {} with {file} at {}", hex::encode(&add.pub_key), addresses.join(" "))
+    });
+    let (deadline, is_budget_admin) =
+        (deadline(request.metadata()), PaymentCaller::of(&request).is_budget_admin);
     let request = request.into_inner();
     let node = pubkey(&request.pub_key)?;
     let access = access(&request, macaroon_path(&request)?)?;
@@ -68,14 +75,11 @@ pub(super) async fn add_front_node(
         return Err(ApiError::Precondition(why.into()).into());
     }
     let mut config = link_config(context, node, &request.alias, (policy, &access));
-    // The link of a node from an earlier version may already send this file there, without a check.
-    let effective = context.read_cluster(|state| context.definition.refresh(state));
-    let is_in_use = effective
-        .fronts
-        .get(&node)
-        .is_some_and(|now| now.macaroon == config.macaroon && now.endpoints == config.endpoints);
-    if !is_joined(&access) && !is_in_use && own.is_none_or(|own| own.macaroon != config.macaroon) {
-        vet(context, &config.macaroon).await?;
+    let names_file = !is_joined(&access) && own.is_none_or(|own| own.macaroon != config.macaroon);
+    if names_file {
+        let is_approved =
+            is_budget_admin || context.read_cluster(|state| state.has_unchecked_path(&node, &access));
+        vet(context, &config.macaroon, is_approved).await?;
     }
     if let Some(own) = own {
         (config.endpoints, config.macaroon) = (endpoints_of(own), own.macaroon.clone());
@@ -84,7 +88,9 @@ pub(super) async fn add_front_node(
         let checked = check(context, config, &access, None).await;
         checked.map_err(|why| ApiError::Precondition(format!("{why:#} (--no-check adds it anyway)")))?;
     }
-    let command = Command::PutFrontNodeAccess { node, alias: request.alias.clone(), policy, access };
+    let (alias, is_budget_admin) = (request.alias.clone(), is_budget_admin && names_file);
+    let added = JoinRequest { node, alias, policy, access, paying_marker: None, is_budget_admin };
+    let command = context.read_cluster(|state| context.definition.add_by_path(state, added));
     context.submit(command, fresh_request(), deadline).await?;
     tracing::info!(front_node = request.alias, "front node added");
     Ok(Response::new(proto::AddFrontNodeResponse { front_node: find(context, &node) }))
@@ -149,12 +155,13 @@ fn endpoints_of(own: &config::FrontNode) -> Vec<lnd::EndpointConfig> {
 }
 
 /// Refuses a macaroon file that the replicas must not send to an endpoint of the caller's choice. Each link checks
-/// its own replica's file again.
-async fn vet(context: &Context, file: &Path) -> Result<(), ApiError> {
-    match context.wiring.lnd.macaroon(&added_path(file)).await {
+/// its own replica's file again. An approved file is refused only if no link may use it.
+async fn vet(context: &Context, file: &Path, is_approved: bool) -> Result<(), Status> {
+    let path = if is_approved { file.to_owned() } else { added_path(file) };
+    match context.wiring.lnd.macaroon(&path).await {
         Err(error) if error.kind() == GuardedNet::REFUSED => {
             let id = context.consensus.status().borrow().id;
-            Err(ApiError::Precondition(format!(
+            Err(Status::permission_denied(format!(
                 "replica {id} cannot use this node: {}: {error}",
                 mask::path(file)
             )))

@@ -122,11 +122,6 @@ impl ClusterService for Cluster {
     }
 
     async fn add_front_node(&self, request: Request<AddFrontNodeRequest>) -> RpcResult<AddFrontNodeResponse> {
-        audit::describe(&request, |add| {
-            let addresses: Vec<&str> = add.endpoints.iter().map(|one| one.address.as_str()).collect();
-            let file = audit::path(&add.macaroon_path);
-            format!("front node {} with {file} at {}", hex::encode(&add.pub_key), addresses.join(" "))
-        });
         front_nodes::add_front_node(&self.0, request).await
     }
 

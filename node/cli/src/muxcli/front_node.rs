@@ -19,6 +19,7 @@ use muxd_common::input::shown::line;
 use muxd_lightning::invoice::{FEE_REMEDY, excessive_fee_warning};
 use serde_json::{Value, json as value};
 use std::path::Path;
+use tonic::Code;
 
 /// Footnote of the front node table. Each replica knows only the state of its own links.
 const LINK_FOOTNOTE: &str = "\nLOCAL LINK is the link state on the replica that you queried. Another replica can take over a link if it reports \
@@ -78,7 +79,7 @@ async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Resu
     }
     let certs = certs.iter().cycle();
     let endpoints = args.endpoint.into_iter().zip(certs);
-    let request = client.request(AddFrontNodeRequest {
+    let request = AddFrontNodeRequest {
         pub_key: args.pubkey.0.to_vec().into(),
         alias: args.alias,
         endpoints: endpoints
@@ -90,9 +91,17 @@ async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Resu
         fee_ppm: args.fee_ppm,
         cltv_delta: args.cltv_delta.into(),
         no_check: args.no_check,
-    });
-    let answer = client.cluster().add_front_node(request).await.map_err(Failure::of_write)?.into_inner();
-    let node = answer.front_node.unwrap_or_default();
+    };
+    let plain = client.request(request.clone());
+    let mut answer = client.cluster().add_front_node(plain).await;
+    if answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+        let privileged = client.budget_admin_request(request)?;
+        match client.definitions().add_front_node_as_budget_admin(privileged).await {
+            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => {}
+            second => answer = second,
+        }
+    }
+    let node = answer.map_err(Failure::of_write)?.into_inner().front_node.unwrap_or_default();
     warn_of_fee(&node);
     let alias = line(&node.alias);
     Ok(if as_json { json(&to_json(&node)) } else { format!("front node {alias} was added\n") })

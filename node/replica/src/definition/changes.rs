@@ -5,9 +5,9 @@ use super::local::file_fingerprint;
 use super::merge::{configured_endpoints, verified_networks, verified_terms};
 use crate::ip_network::Network;
 use crate::joined::reference;
-use mux_raft::machine::State;
 use mux_raft::machine::definition::{DefinitionCommand, Join, JoinTerms, PayingTerms};
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodePolicy};
+use mux_raft::machine::{Command, State, level};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::EndpointConfig;
 use muxd_lightning::keys::DefinitionKey;
@@ -56,6 +56,19 @@ impl Definition {
         // The file of a configured node may become an initial one later, and must then be applied.
         join.file = join.file.filter(|_| configured.is_none());
         Ok(join)
+    }
+
+    /// Returns the command that adds a node by its macaroon's path. The links check that file, unless the budget admin
+    /// chose it. The state machine refuses the command for a node that is set up for sending.
+    pub fn add_by_path(&self, state: &State, request: JoinRequest) -> Command {
+        let terms = state.definition().joins.get(&request.node);
+        let is_paying = terms.is_some_and(|terms| terms.value.paying.is_some());
+        if request.is_budget_admin && !is_paying && state.feature_level() >= level::DEFINITION {
+            let join = Join { file: None, ..self.sign(state, request, None, false) };
+            return DefinitionCommand::Join(Box::new(join)).into();
+        }
+        let JoinRequest { node, alias, policy, access, .. } = request;
+        Command::PutFrontNodeAccess { node, alias, policy, access }
     }
 
     pub(super) fn sign(

@@ -13,17 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// When a link checks a macaroon file whose path is in the Raft log. The API checks every new path.
+/// When a link checks a macaroon file whose path is in the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Vetting {
     /// The transport cannot check it.
     #[default]
     Never,
-    /// Unless it was added below feature level 13, so that an upgrade cuts off no node. After a restore by version 0.9.0
-    /// or later, such a path is checked too, because it may come from a forged backup.
+    /// Unless the budget admin chose the path, or it was added below feature level 13. Neither an upgrade nor a restore
+    /// thus cuts off a node.
     ExceptOldPaths,
-    /// The state is that of a backup.
-    Always,
 }
 
 /// The values of the configuration file, the environment and the flags.

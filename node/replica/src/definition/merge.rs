@@ -192,13 +192,8 @@ fn logged(
 ) -> Option<FrontNodeConfig> {
     let access = state.front_node_access(node)?;
     let mut front = from_log(state.front_node(node)?, access, &local.dir);
-    let is_vetted = match local.vetting {
-        Vetting::Never => false,
-        Vetting::ExceptOldPaths => {
-            state.definition().checked_paths.contains(node) || state.parent_origin().is_some()
-        }
-        Vetting::Always => true,
-    };
+    let is_vetted =
+        local.vetting == Vetting::ExceptOldPaths && state.definition().checked_paths.contains(node);
     if is_vetted && !reference::is_joined(access) {
         front.macaroon = reference::added_path(&front.macaroon);
     }

@@ -294,10 +294,10 @@ fn a_marker_without_signed_terms_does_not_select_the_macaroon_of_an_initial_join
     assert!(reference::needs_join(&replica.effective().fronts[&NODE].macaroon));
 }
 
-fn add_by_path(address: &str) -> Command {
-    let JoinRequest { node, alias, policy, access, .. } = request(address, "A", false, false);
-    let access = FrontNodeAccess { macaroon: "/lnd/admin.macaroon".into(), ..access };
-    Command::PutFrontNodeAccess { node, alias, policy, access }
+fn by_path(address: &str, tls_cert: &str, is_budget_admin: bool) -> JoinRequest {
+    let mut request = request(address, tls_cert, false, is_budget_admin);
+    request.access.macaroon = "/lnd/admin.macaroon".into();
+    request
 }
 
 /// Returns a replica whose node was added by its path before an upgrade from version 0.8.0.
@@ -305,32 +305,37 @@ fn upgraded() -> Replica {
     let log = LocalConsensus::new(1, 1_000);
     let local = LocalDefinition { vetting: Vetting::ExceptOldPaths, ..LocalDefinition::default() };
     let replica = Replica { log, definition: Definition::new(local, key(1)) };
-    for command in [Command::raise_feature_level_to(12), add_by_path("a:1"), Command::raise_feature_level()] {
-        replica.log.commit(command, None);
-    }
+    replica.log.commit(Command::raise_feature_level_to(12), None);
+    replica.run(replica.read(|own, state| own.add_by_path(state, by_path("a:1", "A", true))));
+    replica.log.commit(Command::raise_feature_level(), None);
     replica
 }
 
 #[test]
-fn a_macaroon_path_of_an_older_version_is_checked_once_it_gets_another_endpoint() {
+fn a_macaroon_path_is_checked_from_an_administrators_new_address_until_the_budget_admin_names_it() {
     let replica = upgraded();
-    for (address, is_checked) in [("a:1", false), ("b:1", true), ("b:1", true), ("a:1", true)] {
-        replica.run(add_by_path(address));
-        assert_eq!(reference::added_file(&replica.effective().fronts[&NODE].macaroon).is_some(), is_checked);
+    for (request, is_checked) in [
+        (by_path("a:1", "B", false), false),
+        (by_path("b:1", "B", false), true),
+        (by_path("b:1", "B", false), true),
+        (by_path("c:1", "B", true), false),
+        (by_path("c:1", "C", false), false),
+        (by_path("a:1", "A", false), true),
+    ] {
+        replica.run(replica.read(|own, state| own.add_by_path(state, request)));
+        let effective = replica.effective();
+        assert_eq!(reference::added_file(&effective.fronts[&NODE].macaroon).is_some(), is_checked);
+        assert!(effective.rejected.is_empty());
     }
 }
 
 #[test]
-fn a_logged_macaroon_path_is_checked_after_a_restore_but_not_after_one_by_an_older_version() {
+fn a_macaroon_path_of_an_older_version_stays_in_use_after_an_upgrade_and_a_restore() {
     let replica = upgraded();
-    let is_checked = |state: &State| {
-        reference::added_file(&replica.definition.refresh(state).fronts[&NODE].macaroon).is_some()
-    };
     let mut state = replica.read(|_, state| state.clone());
-    state.begin_anew();
-    assert!(!is_checked(&state));
     state.begin_lineage(Takeover::default());
-    assert!(is_checked(&state));
+    state.begin_anew();
+    assert_eq!(replica.definition.refresh(&state).fronts[&NODE].macaroon, Path::new("/lnd/admin.macaroon"));
 }
 
 #[test]

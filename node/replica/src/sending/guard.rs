@@ -82,7 +82,7 @@ impl GuardedNet {
         if exceeds_link(&macaroon) {
             return Err(refusal(
                 "this macaroon was not baked for a link, and permits more than a link needs: use `muxcli front-node join`, \
-                 or name it in a [[front_nodes]] block",
+                 or run `muxcli front-node add` with --config on this replica's host",
             ));
         }
         Ok(content)

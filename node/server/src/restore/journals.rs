@@ -81,7 +81,7 @@ impl JournalSources<'_> {
     /// Returns the definition that a cluster with this state and this configuration has.
     pub(super) fn definition(&self, state: &State) -> Arc<Effective> {
         let mut local = self.links.definition(self.security);
-        local.vetting = Vetting::Always;
+        local.vetting = Vetting::ExceptOldPaths;
         Definition::new(local, self.keys.definition().clone()).refresh(state)
     }
 

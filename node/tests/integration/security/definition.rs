@@ -20,17 +20,21 @@ fn only_the_budget_admin_or_the_holder_of_the_seed_changes_the_networks_that_web
 }
 
 #[test]
-fn front_node_add_refuses_a_macaroon_that_was_not_baked_for_a_link_even_without_the_check() {
+fn front_node_add_takes_a_macaroon_that_was_not_baked_for_a_link_only_from_the_holder_of_the_seed() {
     let (replica, _) = SingleReplica::with_budget_admin();
     let other = SingleReplica::new();
     let (broad, node) = (other.path(Standard::Admin.file_name()), crate::api_calls::server::front_node(9));
-    let add = |path: &str| {
-        let flags = "--alias carol --endpoint 127.0.0.1:1 --lnd-cert api.pem --no-check";
-        replica.local(&format!("front-node add {node} {flags} --lnd-macaroon {path}"))
+    let add = |port: u16, path: &str| {
+        let flags = "--alias carol --lnd-cert api.pem --no-check";
+        format!("front-node add {node} {flags} --endpoint 127.0.0.1:{port} --lnd-macaroon {path}")
     };
-    add(broad.to_str().unwrap()).is(1, "was not baked for a link");
-    add("../invoice.macaroon").is(1, "a macaroon of the cluster");
+    let as_admin = |port: u16, path: &str| replica.remote("admin.macaroon", &add(port, path));
+    as_admin(1, broad.to_str().unwrap()).is(1, "was not baked for a link");
+    replica.local(&add(1, "../invoice.macaroon")).is(1, "a macaroon of the cluster");
     fs::copy(&broad, replica.path("replica-1/carol.macaroon")).unwrap();
-    add("carol.macaroon").is(1, "was not baked for a link");
-    add("not-copied-yet.macaroon").is(0, "front node carol was added");
+    as_admin(1, "carol.macaroon").is(1, "was not baked for a link");
+    as_admin(1, "not-copied-yet.macaroon").is(0, "front node carol was added");
+    replica.local(&add(1, "carol.macaroon")).is(0, "front node carol was added");
+    as_admin(1, "carol.macaroon --fee-ppm 5").is(0, "front node carol was added");
+    as_admin(2, "carol.macaroon").is(1, "with --config");
 }

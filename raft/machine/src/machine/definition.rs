@@ -90,7 +90,7 @@ pub struct DefinitionRecords {
     pub joins: BTreeMap<NodePubkey, Signed<JoinTerms>>,
     /// The fingerprints of the join files that were applied.
     pub applied_files: BTreeSet<String>,
-    /// The nodes that were given endpoints or a macaroon's path at this level. Their links check that file.
+    /// The nodes that an administrator gave an address or a macaroon's path at this level. Their links check that file.
     pub checked_paths: BTreeSet<NodePubkey>,
 }
 
@@ -225,6 +225,15 @@ impl State {
         &self.definition
     }
 
+    /// Returns whether the links already send this macaroon file to these addresses without a check.
+    #[must_use]
+    pub fn has_unchecked_path(&self, node: &NodePubkey, access: &FrontNodeAccess) -> bool {
+        let Some(now) = self.front_node_access(node) else { return false };
+        !self.definition.checked_paths.contains(node)
+            && now.macaroon == access.macaroon
+            && access.endpoints.iter().all(|new| now.endpoints.iter().any(|old| old.address == new.address))
+    }
+
     pub(super) fn execute_definition(
         &mut self,
         step: &mut ApplyEffects,
@@ -277,6 +286,7 @@ impl State {
                 return reply;
             }
             self.definition.joins.insert(*node, terms.clone());
+            self.definition.checked_paths.remove(node);
         }
         self.definition.applied_files.extend(file.clone());
         self.definition.note_change();
@@ -296,14 +306,12 @@ impl State {
                 "front node {node} is set up for sending: change it with `muxcli front-node join`"
             ));
         }
-        let is_same = self
-            .front_node_access(&node)
-            .is_some_and(|now| now.endpoints == access.endpoints && now.macaroon == access.macaroon);
+        let stays_unchecked = self.has_unchecked_path(&node, access);
         let reply = self.links(step).put_front_node_access(node, (alias, policy), access);
         if reply != Reply::Done || self.feature_level() < level::DEFINITION {
             return reply;
         }
-        let is_checked_now = !is_same && self.definition.checked_paths.insert(node);
+        let is_checked_now = !stays_unchecked && self.definition.checked_paths.insert(node);
         if self.definition.joins.remove(&node).is_some() || is_checked_now {
             self.definition.note_change();
         }
