@@ -18,7 +18,7 @@ use std::path::Path;
 const ENTRIES: Map = Map::new("entries");
 /// The state hashes, by the index of the entry that led to them.
 const HASHES: Map = Map::new("hashes");
-/// The digests of the cluster's definition, by the same index.
+/// The digests of the cluster's definition, by that index and that hash. Two clusters of one seed can share an index.
 const DEFINITIONS: Map = Map::new("definitions");
 /// The hashes of the invoices that the replayed entries paid.
 pub(super) const REPLAYED: Map = Map::new("replayed");
@@ -85,8 +85,8 @@ impl LogReplay {
         if let Some(hash) = chunk.state_hash {
             self.scratch.put(HASHES, &last.to_be_bytes(), &hash)?;
         }
-        if let Some(digest) = chunk.definition {
-            self.scratch.put(DEFINITIONS, &last.to_be_bytes(), &digest)?;
+        if let Some((hash, digest)) = chunk.state_hash.zip(chunk.definition) {
+            self.scratch.put(DEFINITIONS, &definition_key(last, &hash), &digest)?;
         }
         self.last_copied = self.last_copied.max(last);
         Ok(())
@@ -134,11 +134,12 @@ impl LogReplay {
             if state.chain_hash() != hash {
                 return Err(diverged(format!("the state hash after entry {end} differs from the cluster's")));
             }
-            if let Some(digest) = self.scratch.get::<[u8; 32]>(DEFINITIONS, &end.to_be_bytes())? {
+            if let Some(digest) = self.scratch.get::<[u8; 32]>(DEFINITIONS, &definition_key(end, &hash))? {
                 if digest != state.definition().digest() {
                     return Err(RestoreError::Refused(format!(
                         "the backup was edited: at entry {end}, it leads to other front nodes, rights to pay or webhook \
-                         networks than the cluster had. Restore another backup, and find out who can write to your backups"
+                         networks than the cluster had. Find out who can write to your backups, and restore another one. If you \
+                         have none, add --no-replay, and correct the privileges that the report then lists"
                     )));
                 }
                 self.is_definition_confirmed = true;
@@ -171,6 +172,10 @@ impl LogReplay {
         }
         Ok(None)
     }
+}
+
+fn definition_key(index: LogIndex, state_hash: &[u8; 32]) -> Vec<u8> {
+    [index.to_be_bytes().as_slice(), state_hash].concat()
 }
 
 #[cfg(test)]
@@ -220,6 +225,9 @@ mod tests {
         all[0].definition = None;
         all[1].definition = Some(DefinitionRecords { webhook_networks, ..Default::default() }.digest());
         assert_eq!(replay(&all, 2).unwrap(), 2);
+        let of_another_cluster = LogChunk { state_hash: Some([1; 32]), ..all[1].clone() };
+        let own = LogChunk { definition: None, ..all[1].clone() };
+        assert_eq!(replay(&[all[0].clone(), of_another_cluster, own], u64::MAX).unwrap(), 4);
         assert!(
             matches!(replay(&all, u64::MAX), Err(RestoreError::Refused(why)) if why.contains("was edited"))
         );

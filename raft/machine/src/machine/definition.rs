@@ -189,7 +189,8 @@ impl DefinitionRecords {
         self.joins.get(node).map(|terms| terms.mac)
     }
 
-    /// Returns a hash of all records, by which a restore checks those of a backup.
+    /// Returns a hash of all records, by which a restore checks those of a backup. The proxies store it, so every later
+    /// version must compute the same.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         let encoded = postcard::to_stdvec(self).expect("serializing the records should not fail");
