@@ -148,6 +148,8 @@ impl CertificateAuthority {
         let rest = if self.own.is_api_ca() {
             // Some clients pin this certificate, so it lasts as long as its CA. Only the first one's expiry is monitored.
             params.not_after = self.expiry().into();
+            // Apple's verifier refuses a CA's server certificate of over 825 days, unless it begins before July 2019.
+            params.not_before = rcgen::date_time_ymd(2019, 6, 1);
             self.own.pem()
         } else {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);

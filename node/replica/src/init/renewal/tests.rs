@@ -235,6 +235,15 @@ async fn a_renewal_keeps_keys_and_names_and_clients_keep_their_file() {
     assert_eq!(cluster.replica(1, |replica| replica.closings.load(Ordering::SeqCst)), 0);
 }
 
+#[test]
+fn the_api_certificate_begins_before_apples_limit_on_its_validity() {
+    const JULY_2019: i64 = 1_561_939_200;
+    let issued = CertificateAuthority::for_api().unwrap().api_certificate(vec!["localhost".into()]).unwrap();
+    let certificate = leaf(issued.cert.as_bytes());
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate.der()).unwrap();
+    assert!(parsed.validity().not_before.timestamp() < JULY_2019);
+}
+
 #[tokio::test]
 async fn renewed_certificates_survive_a_restart_until_the_configured_file_changes() {
     let cluster = TestCluster::new();
