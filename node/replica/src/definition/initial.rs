@@ -6,7 +6,7 @@ use super::Definition;
 use super::changes::JoinRequest;
 use super::merge::is_removed;
 use mux_raft::consensus::Consensus;
-use mux_raft::machine::definition::{DefinitionCommand, Join};
+use mux_raft::machine::definition::{DefinitionCommand, Join, NAME_BYTES_MAX};
 use mux_raft::machine::model::FrontNodeAccess;
 use mux_raft::machine::{Command, Reply, State, level};
 use mux_raft::types::ReplicaId;
@@ -71,6 +71,7 @@ impl Definition {
     pub(super) fn initial_commands(&self, state: &State, id: ReplicaId) -> Vec<DefinitionCommand> {
         // The other replicas' `cluster.zones` may predate a member, and they are not restarted when it is added.
         let mut zones = self.local.zones.clone();
+        zones.retain(|_, zone| zone.len() <= NAME_BYTES_MAX);
         zones.entry(state.seat_of(id)).or_insert_with(|| self.local.initial_zone.clone());
         zones.retain(|seat, zone| !zone.is_empty() && !state.definition().zones.contains_key(seat));
         let zones =

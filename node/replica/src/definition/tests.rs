@@ -373,6 +373,8 @@ fn zones_that_only_a_new_replica_lists_are_no_difference_but_another_zone_for_a_
     let new = Replica::new(with_zones(&["a", "b", "c", "d", "e"]));
     new.read(|own, state| own.initial_commands(state, 4)).into_iter().for_each(|one| new.run(one));
     assert!(new.read(|own, state| own.initial_commands(state, 4)).is_empty());
+    let too_long = Replica::new(with_zones(&["z".repeat(256).as_str()]));
+    assert!(too_long.read(|own, state| own.initial_commands(state, 1)).is_empty());
     for (zones, is_equal) in [(["a", "b", "c"], true), (["a", "b", "x"], false)] {
         let old = Definition::new(with_zones(&zones), key(1));
         assert_eq!(new.read(|own, state| own.fingerprints(state) == old.fingerprints(state)), is_equal);
