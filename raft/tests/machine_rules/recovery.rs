@@ -410,7 +410,7 @@ fn one_whole_copy_of_the_raft_log_clears_the_other_nodes_unless_a_journal_shows_
         let old = raised(2);
         let takeover =
             Takeover { complete_payers: [node(1)].into(), has_whole_log: true, ..Takeover::default() };
-        let mut restore = Restore { takeover: Some(takeover), ..Restore::backup_of(&old) };
+        let mut restore = Restore { takeover: Some(takeover), now_ms: LATE_MS, ..Restore::backup_of(&old) };
         let mut record = old.state.cluster_record();
         record.origin.time_ms += later_ms;
         restore.records.push(JournalRecord::Cluster(record));
