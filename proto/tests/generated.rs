@@ -29,6 +29,7 @@ const FILES: &[&str] = &[
     "mux/v1/address.proto",
     "mux/v1/application.proto",
     "mux/v1/ledger.proto",
+    "mux/v1/decommission.proto",
     "mux/v1/offer.proto",
     "mux/raft/v1/raft.proto",
     "mux/raft/v1/relay.proto",

@@ -3,8 +3,8 @@
 use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
     AddressApi, ApplicationApi, BooksApi, CertificateApi, ClockApi, Cluster, ConsoleApi, Context,
-    DefinitionApi, FirewallApi, Invoices, JoinApi, LedgerApi, LnmuxService, OfferApi, RouteHints, SendingApi,
-    Webhooks, add_lnd_services, answer_elsewhere,
+    DecommissionApi, DefinitionApi, FirewallApi, Invoices, JoinApi, LedgerApi, LnmuxService, OfferApi,
+    RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
 };
 use crate::hidden_paths::hide_paths;
 use crate::instrument::InstrumentLayer;
@@ -20,6 +20,7 @@ use mux_proto::mux::v1::certificate_service_server::CertificateServiceServer;
 use mux_proto::mux::v1::clock_service_server::ClockServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
+use mux_proto::mux::v1::decommission_service_server::DecommissionServiceServer;
 use mux_proto::mux::v1::definition_service_server::DefinitionServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
 use mux_proto::mux::v1::inspection_service_server::InspectionServiceServer;
@@ -110,6 +111,7 @@ fn reflection() -> anyhow::Result<Routes> {
         .with_service_name("mux.v1.ClockService")
         .with_service_name("mux.v1.ClusterService")
         .with_service_name("mux.v1.ConsoleService")
+        .with_service_name("mux.v1.DecommissionService")
         .with_service_name("mux.v1.DefinitionService")
         .with_service_name("mux.v1.FirewallService")
         .with_service_name("mux.v1.InspectionService")
@@ -151,6 +153,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
         .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
         .add_service(DefinitionServiceServer::new(DefinitionApi(Arc::clone(&context))))
+        .add_service(DecommissionServiceServer::new(DecommissionApi(Arc::clone(&context))))
         .add_service(JoinServiceServer::new(JoinApi(Arc::clone(&context))))
         .add_service(OfferServiceServer::new(OfferApi(Arc::clone(&context))))
         .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))

@@ -15,7 +15,9 @@ mod connect;
 mod console;
 mod create_invoice;
 mod decode;
+mod decommission;
 mod desired_members;
+mod destination;
 mod disable_wait;
 mod doctor;
 mod drain;
@@ -125,6 +127,7 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Budget(command) => sending::budget(&mut client, command, json).await?,
         Command::Htlc(command) => htlc::run(&mut client, command, json).await?,
         Command::Books(command) => return books::run(&client, command, json).await,
+        Command::Decommission(step) => return Box::pin(decommission::run(&mut client, step, json)).await,
         Command::Restore(RestoreCommand::Accept { gaps: true }) => backup::accept_gaps(&client, json).await?,
         Command::Restore(RestoreCommand::Accept { gaps: false }) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,

@@ -136,6 +136,7 @@ pub const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
     scoped("/mux.v1.LedgerService/ExportLedger", BOOKS).get("/mux/v1/ledger"),
     rpc("/mux.v1.BooksService/CheckBooks", BOOKS).long_lived(),
+    rpc("/mux.v1.DecommissionService/ListUnfinishedWork", BOOKS),
     granted(Administration, "/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN)
         .get("/mux/v1/hints")
         .without_quorum(),

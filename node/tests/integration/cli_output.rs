@@ -5,6 +5,7 @@
 
 mod applications;
 mod books;
+mod decommission;
 mod doctor;
 mod exits;
 mod golden_files;

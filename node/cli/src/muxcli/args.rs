@@ -11,6 +11,7 @@ use super::address::AddressCommand;
 use super::app::AppCommand;
 use super::books::BooksCommand;
 use super::certificates::CertificatesCommand;
+use super::decommission::DecommissionCommand;
 use super::firewall::FirewallArgs;
 use super::help::GLOBAL_OPTIONS;
 use super::indexes::RaiseIndexesArgs;
@@ -153,6 +154,9 @@ pub enum Command {
     /// Check the cluster's records against the proxies' receipt journals.
     #[command(subcommand)]
     Books(BooksCommand),
+    /// Check that the cluster has finished its work, and export its records before you stop using it.
+    #[command(subcommand)]
+    Decommission(DecommissionCommand),
     /// Complete a restore from a backup. `muxcli status` shows the progress.
     #[command(subcommand)]
     Restore(RestoreCommand),

@@ -76,7 +76,8 @@ pub(super) trait GrpcClient {
 }
 
 impl GrpcClient for InvoiceApi {
-    const NEW: fn(Channel) -> Self = Self::new;
+    // A page of invoices with many parts can exceed gRPC's default limit of 4 MiB.
+    const NEW: fn(Channel) -> Self = |channel| Self::new(channel).max_decoding_message_size(200 << 20);
 }
 
 impl GrpcClient for ApplicationApi {

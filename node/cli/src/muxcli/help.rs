@@ -15,6 +15,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Manage front nodes", &["front-node", "hints", "firewall"]),
     ("Manage the cluster", &["settings", "member", "certificates", "drain", "transfer-leader", "cluster"]),
     ("Back up and restore", &["backup", "restore"]),
+    ("Stop using the cluster", &["decommission"]),
     ("Offline tools", &["decode", "completion"]),
 ];
 

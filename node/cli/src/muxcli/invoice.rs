@@ -238,7 +238,7 @@ pub(super) fn offer_json(offer: &proto::OfferPayment) -> Value {
     })
 }
 
-fn to_json(invoice: &proto::Invoice) -> Value {
+pub(super) fn to_json(invoice: &proto::Invoice) -> Value {
     value!({
         "hash": hex::encode(&invoice.hash),
         "state": state_name(invoice.state()),

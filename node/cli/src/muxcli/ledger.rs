@@ -1,15 +1,14 @@
 //! `muxcli ledger export`.
 
-mod destination;
 mod summary;
 
 use super::app::parse_name;
 use super::connect::{Client, GrpcClient};
+use super::destination::Destination;
 use super::export::{fetch_page, parse_period};
 use super::failure::Failure;
 use super::output::{note, print, render, warn};
 use clap::{Args, Subcommand, ValueEnum};
-use destination::Destination;
 use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
 use mux_proto::mux::v1::{ExportLedgerRequest, LedgerFormat};
 use muxd_common::time::format_ms;

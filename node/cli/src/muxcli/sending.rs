@@ -16,7 +16,7 @@ pub(super) use args::{BudgetCommand, PayArgs, PaymentCommand, parse_ppm};
 pub(super) use budget::run as budget;
 pub(super) use confirm::confirm;
 pub(super) use pay::run as pay;
-pub(super) use view::{budget_json, left_msat};
+pub(super) use view::{budget_json, left_msat, payment_json};
 
 use super::connect::Client;
 use super::failure::Failure;

@@ -17,7 +17,7 @@ use tonic::Code;
 const BUDGET: u64 = 77;
 const DAY_MS: u64 = 86_400_000;
 
-async fn start() -> Server {
+pub(super) async fn start() -> Server {
     let options = ServerOptions { front_nodes: 2, auto_settle: true, ..ServerOptions::default() };
     let server = Server::start_with(options).await;
     let max = Msat(1 << 40);
@@ -32,7 +32,7 @@ async fn start() -> Server {
 }
 
 /// Overpays an invoice of 1,000 msat with 600 msat and a fee of 7 msat at each front node. Only the first part ends.
-async fn receive(server: &Server, htlc_id: u64, description: &str) {
+pub(super) async fn receive(server: &Server, htlc_id: u64, description: &str) {
     let request = AddInvoiceRequest {
         amount_msat: 1_000,
         what: Some(What::Description(description.into())),
@@ -48,7 +48,12 @@ async fn receive(server: &Server, htlc_id: u64, description: &str) {
 }
 
 /// Pays 2,000 msat and a fee of 3 msat through the second front node.
-fn send(server: &Server, number: u64, is_foreign: bool) {
+pub(super) fn send(server: &Server, number: u64, is_foreign: bool) {
+    server.run(begin_sending(server, number, is_foreign));
+}
+
+/// Starts the payment of [`send`], and returns the command that ends it.
+pub(super) fn begin_sending(server: &Server, number: u64, is_foreign: bool) -> Command {
     let preimage = Preimage(number.to_be_bytes().repeat(4).try_into().unwrap());
     let (hash, tag) = (preimage.payment_hash(), AttemptTag([1; 16]));
     let payment = NewPayment {
@@ -63,12 +68,8 @@ fn send(server: &Server, number: u64, is_foreign: bool) {
     let attempt =
         Ok(AttemptRequest { node: front_node(2), tag, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 });
     let outcome = Outcome::Succeeded(Success { preimage, fee_msat: Msat(3), htlcs: Vec::new(), is_foreign });
-    for command in [
-        SendingCommand::Start { payment, follows: 0, attempt },
-        SendingCommand::EndAttempt { hash, tag, outcome, next: None },
-    ] {
-        server.run(Command::Sending(Box::new(command)));
-    }
+    server.run(Command::Sending(Box::new(SendingCommand::Start { payment, follows: 0, attempt })));
+    Command::Sending(Box::new(SendingCommand::EndAttempt { hash, tag, outcome, next: None }))
 }
 
 /// Returns the kind, front node and net amount of each row.

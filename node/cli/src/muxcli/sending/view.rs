@@ -74,7 +74,7 @@ pub(super) fn node_name(attempt: &PaymentAttempt) -> String {
     }
 }
 
-pub(super) fn payment_json(payment: &OutgoingPayment) -> Value {
+pub(in crate::muxcli) fn payment_json(payment: &OutgoingPayment) -> Value {
     let attempt = |attempt: &PaymentAttempt| {
         value!({
             "front_node": hex::encode(&attempt.front_node),

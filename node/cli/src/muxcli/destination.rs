@@ -1,7 +1,7 @@
 //! Where the rows go. A file gets its name only after the last row, so an interrupted export never looks finished.
 
-use crate::muxcli::export::print_rows;
-use crate::muxcli::failure::Failure;
+use super::export::print_rows;
+use super::failure::Failure;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
