@@ -27,6 +27,7 @@ mod faults;
 mod firewall;
 mod guarantees;
 mod join;
+mod leaving;
 mod lnd;
 mod lnd_api;
 mod lost_files;
