@@ -35,7 +35,7 @@ pub enum DecommissionCommand {
     Check,
     /// Export all invoices and outgoing payments as JSON Lines, with their preimages.
     ///
-    /// Exits with code 0 only if you can stop the replicas for good: no front node is left, and nothing is unfinished.
+    /// Exits with code 0 only if the records are final: no front node is left, and nothing is unfinished.
     /// Otherwise it exits with code 1 after writing the records.
     Export {
         /// Create or replace this file once all records are read. Default: write them to standard output.
@@ -96,7 +96,7 @@ fn require_final(left: &ListUnfinishedWorkResponse) -> Result<(), Failure> {
             left.front_nodes.join(", ")
         )
     } else {
-        note("the records are final: you can stop the replicas");
+        note("the records are final: stop the replicas once your applications have read their last results");
         return Ok(());
     };
     Err(Failure::Refused(format!(

@@ -107,7 +107,7 @@ async fn the_export_has_the_preimages_and_succeeds_only_without_front_nodes_and_
     assert_stderr(&refused, "until you remove these front nodes: n2");
 
     succeeded(muxcli(&server, &["front-node", "remove", "n2"]).await);
-    assert_stderr(&succeeded(muxcli(&server, &export).await), "you can stop the replicas");
+    assert_stderr(&succeeded(muxcli(&server, &export).await), "the records are final");
     let written = std::fs::read_to_string(&file).unwrap();
     assert_eq!(text(&succeeded(muxcli(&server, &["decommission", "export"]).await).stdout), written);
     let records: Vec<Value> = written.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
