@@ -1,5 +1,5 @@
 //! Runs the `muxcli` commands of docs/leaving.md on a cluster with proxies. A simulated LND always requires an
-//! interceptor, so this test does not restart the nodes.
+//! interceptor, so this test does not start the stopped node again.
 
 use crate::support::{ALICE, BOB, TestCluster, wait_until};
 use mux_raft::types::Preimage;
@@ -10,6 +10,7 @@ use serde_json::Value;
 const PAGE: &str = include_str!("../../../../docs/leaving.md");
 const PROMPT: &str = "zone-a$ muxcli --config mux-cluster/replica-1/muxd.toml ";
 const CHECK: [&str; 2] = ["decommission", "check"];
+const REMOVE: [&str; 3] = ["front-node", "remove", "alice"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_on_leaving_loses_no_record_or_webhook_event_and_forwards_continue() {
@@ -27,7 +28,7 @@ async fn the_page_on_leaving_loses_no_record_or_webhook_event_and_forwards_conti
     let hash = world.settle_new("the last payment", 400_000, 2).await;
 
     let dir = world.cluster.dir().to_owned();
-    for line in PAGE.lines().filter_map(|line| line.strip_prefix(PROMPT)) {
+    for line in PAGE.lines().filter_map(|line| line.trim_start().strip_prefix(PROMPT)) {
         world.step(line);
         let line = line.replace("--output ", &format!("--output={}/", dir.display()));
         let arguments: Vec<_> = line.split(' ').collect();
@@ -37,6 +38,10 @@ async fn the_page_on_leaving_loses_no_record_or_webhook_event_and_forwards_conti
             world.cli(0, &["webhook", "resume", "1"]).await;
             wait_until("the check passes", || async { world.try_cli(0, &CHECK).await.done().then_some(()) })
                 .await;
+        } else if arguments == REMOVE {
+            // bob keeps running, as a node does that keeps its proxy.
+            world.cli(0, &["front-node", "remove", "bob"]).await;
+            world.cluster.lnds[ALICE].process.kill().await.unwrap();
         }
         world.cli(0, &arguments).await;
     }
@@ -51,10 +56,8 @@ async fn the_page_on_leaving_loses_no_record_or_webhook_event_and_forwards_conti
     let preimage = hex::decode(record["preimage"].as_str().unwrap()).unwrap();
     assert_eq!(Preimage(preimage.try_into().unwrap()).payment_hash(), hash);
 
-    world.step("the proxies of the removed nodes still forward");
-    for lnd in [ALICE, BOB] {
-        world.load.forward_through(lnd).await;
-    }
+    world.step("the proxy of a removed node still forwards");
+    world.load.forward_through(BOB).await;
     for payment in &world.ledger.snapshot() {
         assert_eq!(payment.ends, [PaymentOutcome::Settled], "{payment:?}");
     }
