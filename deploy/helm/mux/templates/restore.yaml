@@ -21,7 +21,8 @@ spec:
     {{- if not .Values.restore.fromClaim }}
     - name: fetch
       command: [restic]
-      args: [restore, {{ .Values.restore.snapshot | quote }}, --target, /work]
+      # A backup Job that was lost while it pruned the repository has left an exclusive lock.
+      args: [restore, {{ .Values.restore.snapshot | quote }}, --target, /work, --no-lock]
       {{- include "mux.restic" . | nindent 6 }}
     {{- end }}
   containers:
