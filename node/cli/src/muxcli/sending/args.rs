@@ -73,7 +73,8 @@ pub enum PaymentCommand {
     Exclusive {
         /// Alias or public key of the paying node.
         node: String,
-        /// Withdraw the declaration. Do this before another client pays through the node.
+        /// Withdraw the declaration. Do this before another client pays an invoice that an application may send
+        /// or track.
         #[arg(long)]
         off: bool,
     },
