@@ -274,7 +274,7 @@ pub enum RestoreCommand {
     /// Stop waiting for LND to report on the HTLCs that are still in doubt.
     ///
     /// An HTLC that was settled after the backup may then be failed, and its funds lost. Use this command only if the
-    /// front node will not come back.
+    /// front node will not come back soon.
     Accept {
         /// Accept the restore's gaps instead, and keep waiting for the HTLCs in doubt.
         ///
