@@ -16,6 +16,7 @@ from harness.commands import MissingPrerequisiteError, require, until
 from harness.images import DEPLOY, LOCAL_IMAGE, Images
 from harness.kubectl import Kubectl
 from harness.local.cluster import LocalCluster
+from harness.local.layout import CONTROL_ADDRESS
 from harness.namespace import Namespace
 from harness.prometheus import Prometheus
 from harness.release import Release
@@ -112,9 +113,26 @@ def expect_alert(settings: Settings, request: pytest.FixtureRequest) -> Callable
     return expect
 
 
+@pytest.fixture
+def s3_url(local_cluster: LocalCluster, tmp_path: Path) -> Iterator[str]:
+    """The URL of an empty bucket in a simulated S3, which runs outside Kubernetes."""
+    if not shutil.which("moto_server"):
+        skip_missing("not found: moto_server")
+    port = 20000 + secrets.randbelow(10000)
+    url = f"http://{CONTROL_ADDRESS}:{port}/mux"
+    with local_cluster.process("moto_server", "-H", CONTROL_ADDRESS, "-p", port, log=tmp_path / "moto.log"):
+        until("moto responds", lambda: local_cluster.fetch(f"http://{CONTROL_ADDRESS}:{port}/"))
+        # restic retries for 15 minutes if the bucket does not exist.
+        local_cluster.fetch(url, "PUT")
+        yield url
+
+
 @contextlib.contextmanager
-def new_namespace(settings: Settings) -> Iterator[Namespace]:
-    with tempfile.TemporaryDirectory(prefix="mux-test-") as directory, Namespace(settings, Path(directory)).created() as created:
+def new_namespace(settings: Settings, lnd_namespace: Namespace | None = None) -> Iterator[Namespace]:
+    with (
+        tempfile.TemporaryDirectory(prefix="mux-test-") as directory,
+        Namespace(settings, Path(directory), lnd_namespace).created() as created,
+    ):
         yield created
 
 
@@ -122,6 +140,13 @@ def new_namespace(settings: Settings) -> Iterator[Namespace]:
 def namespace(settings: Settings) -> Iterator[Namespace]:
     """A new namespace with two simulated LND nodes."""
     with new_namespace(settings) as created:
+        yield created
+
+
+@pytest.fixture
+def region(settings: Settings, namespace: Namespace) -> Iterator[Namespace]:
+    """A namespace that stands for a whole Kubernetes cluster. Its front nodes run outside it, in `namespace`."""
+    with new_namespace(settings, namespace) as created:
         yield created
 
 

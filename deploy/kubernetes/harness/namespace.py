@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import json
 import secrets
+import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -17,10 +18,14 @@ LNDS = ("alice", "bob")
 
 
 class Namespace:
-    """Contains two simulated LND nodes with their Secrets, and enforces the `restricted` Pod Security level."""
+    """Contains two simulated LND nodes with their Secrets, and enforces the `restricted` Pod Security level.
 
-    def __init__(self, settings: Settings, directory: Path) -> None:
+    With `lnd_namespace`, it has only the Secrets, and uses the nodes and the toolbox of that namespace.
+    """
+
+    def __init__(self, settings: Settings, directory: Path, lnd_namespace: "Namespace | None" = None) -> None:
         self.settings, self.directory = settings, directory
+        self.lnd_namespace: Namespace = lnd_namespace or self
         self.name = f"mux-test-{secrets.token_hex(4)}"
         self.kubectl = dataclasses.replace(settings.kubectl, namespace=self.name)
         # The files that `muxd init` writes.
@@ -31,15 +36,37 @@ class Namespace:
     def created(self) -> Iterator["Namespace"]:
         self.kubectl("create", "namespace", self.name)
         try:
-            self.kubectl("label", "namespace", self.name, "pod-security.kubernetes.io/enforce=restricted")
-            until("the default service account exists", lambda: self.kubectl("get", "serviceaccount", "default"))
-            toolbox = tool_pods.pod(self.settings, "toolbox", ["sleep", "86400"])
-            self.kubectl.apply(toolbox, *(manifest for alias in LNDS for manifest in tool_pods.lnd(self.settings, alias)))
-            self.wait_ready("toolbox", *(f"{alias}-0" for alias in LNDS))
+            self._prepare()
+            if self.lnd_namespace is self:
+                toolbox = tool_pods.pod(self.settings, "toolbox", ["sleep", "86400"])
+                self.kubectl.apply(toolbox, *(manifest for alias in LNDS for manifest in tool_pods.lnd(self.settings, alias)))
+                self.wait_ready("toolbox", *(f"{alias}-0" for alias in LNDS))
             self.front_nodes = [self._register(alias) for alias in LNDS]
             yield self
         finally:
-            self.kubectl("delete", "namespace", self.name, f"--wait={self.settings.local is None}")
+            self.kubectl("delete", "namespace", self.name, "--ignore-not-found", f"--wait={self.settings.local is None}")
+
+    def destroy(self) -> None:
+        """Starts to delete the namespace with its volumes and Secrets, and gives its pods no time to shut down."""
+        self.kubectl("delete", "namespace", self.name, "--wait=false")
+        self.kubectl("delete", "pods", "--all", "--now", "--ignore-not-found", "--wait=false")
+
+    def recreate(self) -> None:
+        """Waits until the destroyed namespace is gone, and creates an empty one with its name."""
+        until("the namespace is gone", lambda: not self.kubectl("get", "namespace", self.name, "--ignore-not-found"), 300)
+        self.kubectl("create", "namespace", self.name)
+        self._prepare()
+
+    @contextlib.contextmanager
+    def stopped_lnd(self, alias: str) -> Iterator[None]:
+        """Stops a node's pod during the block. The node keeps its volume."""
+        kubectl = self.lnd_namespace.kubectl
+        kubectl("scale", "statefulset", alias, "--replicas=0")
+        try:
+            until(f"{alias} has stopped", lambda: not kubectl.items("pods", f"lnd={alias}"))
+            yield
+        finally:
+            kubectl("scale", "statefulset", alias, "--replicas=1")
 
     def init_cluster(self, muxd: Path | None = None) -> None:
         """Creates the Secret `mux-cluster`."""
@@ -82,15 +109,20 @@ class Namespace:
 
     def lnd_flags(self, lnds: Sequence[str] = LNDS) -> list[str]:
         """Returns the flags that make `demo` pay through these LND nodes."""
-        return [f"--lnd={self.service_address(alias, tool_pods.CONTROL_PORT)}" for alias in lnds]
+        return [f"--lnd={self.lnd_namespace.service_address(alias, tool_pods.CONTROL_PORT)}" for alias in lnds]
 
     def pay(self, payment_request: str, lnds: Sequence[str] = LNDS) -> None:
-        self.kubectl("exec", "toolbox", "--", "demo", "pay", *self.lnd_flags(lnds), payment_request)
+        self._in_toolbox("demo", "pay", *self.lnd_flags(lnds), payment_request)
+
+    def start_payment(self, payment_request: str, lnds: Sequence[str] = LNDS) -> None:
+        """Pays an invoice without waiting for the result."""
+        command = shlex.join(["demo", "pay", *self.lnd_flags(lnds), payment_request])
+        self._in_toolbox("sh", "-c", f"{command} >/dev/null 2>&1 &")
 
     def metrics(self, pod: str, port: int = 9101) -> dict[str, float]:
         """Scrapes a pod. The keys include the labels, as in the exposition format."""
         url = f"http://{self.kubectl.get('pod', pod)['status']['podIP']}:{port}/metrics"
-        lines = self.kubectl("exec", "toolbox", "--", "timeout", 10, "wget", "-qO-", url).splitlines()
+        lines = self._in_toolbox("timeout", "10", "wget", "-qO-", url).splitlines()
         samples = (line.rpartition(" ") for line in lines if line and not line.startswith("#"))
         return {series: float(value) for series, _, value in samples}
 
@@ -107,10 +139,19 @@ class Namespace:
         return "\n".join(sections)
 
     def lnd_file(self, alias: str, name: str) -> bytes:
-        return bytes.fromhex(self.kubectl("exec", f"{alias}-0", "--container=main", "--", "xxd", "-p", f"/lnd/{name}"))
+        kubectl = self.lnd_namespace.kubectl
+        return bytes.fromhex(kubectl("exec", f"{alias}-0", "--container=main", "--", "xxd", "-p", f"/lnd/{name}"))
+
+    def _prepare(self) -> None:
+        self.kubectl("label", "namespace", self.name, "pod-security.kubernetes.io/enforce=restricted")
+        until("the default service account exists", lambda: self.kubectl("get", "serviceaccount", "default"))
+
+    def _in_toolbox(self, *command: str) -> str:
+        return self.lnd_namespace.kubectl("exec", "toolbox", "--", *command)
 
     def _register(self, alias: str) -> Manifest:
         files = {"mux.macaroon": self.lnd_file(alias, "admin.macaroon"), "tls.cert": self.lnd_file(alias, "tls.cert")}
         self.kubectl.apply(secret(f"lnd-{alias}", files))
         pubkey = json.loads(self.lnd_file(alias, "ready.json"))["identity_pubkey"]
-        return {"alias": alias, "pubkey": pubkey, "existingSecret": f"lnd-{alias}", "endpoints": [f"{alias}:10009"]}
+        host = alias if self.lnd_namespace is self else f"{alias}.{self.lnd_namespace.name}.svc"
+        return {"alias": alias, "pubkey": pubkey, "existingSecret": f"lnd-{alias}", "endpoints": [f"{host}:10009"]}

@@ -117,14 +117,14 @@ class Release:
         until(f"{count} replicas are ready", lambda: [is_ready(pod) for pod in self.pods().values()] == [True] * count, 180)
         return count
 
-    def wait_healthy(self) -> None:
-        """Waits for the rollout, and until every replica is a voter and every front node is usable."""
+    def wait_healthy(self, down: Sequence[str] = ()) -> None:
+        """Waits for the rollout, and until every replica is a voter and every front node is usable, except those in `down`."""
         count = self.wait_rollout()
         until(f"the members are {count} voters", lambda: [member["voter"] for member in self.members()] == [True] * count)
 
         def front_nodes_healthy() -> bool:
             nodes = self.muxcli("front-node", "list")["front_nodes"]
-            return len(nodes) >= len(LNDS) and all(node["healthy"] for node in nodes)
+            return len(nodes) >= len(LNDS) and all(node["healthy"] or node["alias"] in down for node in nodes)
 
         until("all front nodes are healthy", front_nodes_healthy)
 

@@ -6,25 +6,17 @@ from harness.commands import run, until
 from harness.release import Release
 
 
-def restore_from_recovery_file(old: Release, *overrides: str) -> Release:
-    """Replaces a release whose nodes have proxies, and its Secret, with `mux-b`, which has as many replicas."""
+def restore_from_recovery_file(old: Release, *source: str) -> Release:
+    """Restores a release that was lost with its Secret as `mux-b`, which runs no replica yet."""
     namespace = old.namespace
-    old.helm("uninstall", old.name)
-    until("the old replicas have stopped", lambda: not old.pods())
-    old.kubectl("delete", "secret", "mux-cluster")
-    recovery_file = f"--recovery-file={namespace.files}/recovery.toml"
-    old.kubectl("create", "-f", "-", stdin=run(namespace.settings.muxd, "kubernetes-secret", recovery_file))
+    flags = [f"--recovery-file={namespace.files}/recovery.toml", f"--namespace={namespace.name}"]
+    old.kubectl("create", "-f", "-", stdin=run(namespace.settings.muxd, "kubernetes-secret", *flags))
 
     new = Release(namespace, "mux-b")
-    new.values = old.values
-    new.overrides = ["cluster.name=mux-b", *overrides]
-    arguments = new.chart_arguments("restore.enabled=true", "restore.replayUntil=2100-01-01T00:00:00Z")
-    new.helm("install", *arguments, "--wait", "--wait-for-jobs")
+    new.values, new.service = old.values, old.service
+    new.overrides = ["cluster.name=mux-b", f"service.name={old.service}"]
+    new.helm("install", *new.chart_arguments("restore.enabled=true", *source), "--wait", "--wait-for-jobs")
     assert namespace.wait_job("mux-b-restore")
-    output = new.kubectl("logs", "job/mux-b-restore", "--container=restore")
-    assert "Every proxy is fenced" in output and "WARNING" not in output, output
-    new.upgrade("replicas=1")
-    new.upgrade("replicas=3")
     return new
 
 

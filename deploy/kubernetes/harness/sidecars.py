@@ -20,9 +20,9 @@ listen = "0.0.0.0:10019"
 
 def install_with_sidecars(release: Release) -> None:
     """Installs the release and patches LND's pods. The replicas cannot reach the proxies before `expose_sidecars`."""
-    kubectl = release.kubectl
+    kubectl = release.namespace.lnd_namespace.kubectl
     for node in release.values["frontNodes"]:
-        node["endpoints"] = [f"{node['alias']}:10019"]
+        node["endpoints"] = [endpoint.replace(":10009", ":10019") for endpoint in node["endpoints"]]
     release.install("lndProxy.enabled=true", f"lndProxy.runAsUser={USER}", wait=False)
     kubectl.apply(secret("mux-proxy", {"proxy.toml": PROXY_TOML}))
     _patch(release, "statefulset", "patch.yaml")
@@ -39,4 +39,4 @@ def expose_sidecars(release: Release) -> None:
 def _patch(release: Release, kind: str, file: str) -> None:
     patch = release.kubectl.get("configmap", f"{release.name}-lnd-proxy")["data"][file]
     for alias in LNDS:
-        release.kubectl("patch", kind, alias, "--patch", patch)
+        release.namespace.lnd_namespace.kubectl("patch", kind, alias, "--patch", patch)

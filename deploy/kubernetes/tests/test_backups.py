@@ -1,28 +1,11 @@
 """The backup CronJob with different repositories."""
 
-import secrets
-import shutil
-
-import pytest
-
 from harness.commands import until
 from harness.kubectl import secret
-from harness.local.layout import CONTROL_ADDRESS
 from harness.payments import payments
-from harness.reporting import skip_missing
 
 # A schedule that is not due during a test.
 BACKUPS = ["backup.enabled=true", "backup.schedule=0 0 29 2 *"]
-
-
-@pytest.fixture
-def s3_url(local_cluster, tmp_path):
-    if not shutil.which("moto_server"):
-        skip_missing("not found: moto_server")
-    port = 20000 + secrets.randbelow(10000)
-    with local_cluster.process("moto_server", "-H", CONTROL_ADDRESS, "-p", port, log=tmp_path / "moto.log"):
-        until("moto responds", lambda: local_cluster.fetch(f"http://{CONTROL_ADDRESS}:{port}/"))
-        yield f"http://{CONTROL_ADDRESS}:{port}"
 
 
 def test_failed_backup_does_not_advance_the_metric(release):
@@ -42,12 +25,10 @@ def test_failed_backup_does_not_advance_the_metric(release):
 
 
 def test_backup_to_s3(s3_url, local_cluster, release):
-    # restic retries for 15 minutes if the bucket does not exist.
-    local_cluster.fetch(f"{s3_url}/mux", "PUT")
     release.kubectl.apply(secret("s3", {"AWS_ACCESS_KEY_ID": b"test", "AWS_SECRET_ACCESS_KEY": b"test"}))
     with payments(release):
-        release.upgrade(*BACKUPS, once=[f"backup.repository=s3:{s3_url}/mux", "backup.existingSecret=s3"])
+        release.upgrade(*BACKUPS, once=[f"backup.repository=s3:{s3_url}", "backup.existingSecret=s3"])
         # The first run creates the repository, and the second one finds it.
         assert release.run_backup()
         assert release.run_backup()
-    assert "<Key>snapshots/" in local_cluster.fetch(f"{s3_url}/mux?prefix=snapshots/")
+    assert "<Key>snapshots/" in local_cluster.fetch(f"{s3_url}?prefix=snapshots/")

@@ -46,20 +46,10 @@ def test_lost_zone(local_cluster, release):
         release.wait_healthy()
 
 
-@contextlib.contextmanager
-def stopped_lnd(release, alias):
-    release.kubectl("scale", "statefulset", alias, "--replicas=0")
-    try:
-        until(f"{alias} has stopped", lambda: not release.kubectl.items("pods", f"lnd={alias}"))
-        yield
-    finally:
-        release.kubectl("scale", "statefulset", alias, "--replicas=1")
-
-
 def test_lost_lnd(release, expect_alert):
     with payments(release, lnds=["bob"]):
         with contextlib.ExitStack() as outage, expect_alert(release, "MuxNoStream"):
-            outage.enter_context(stopped_lnd(release, "alice"))
+            outage.enter_context(release.namespace.stopped_lnd("alice"))
         release.namespace.wait_ready("alice-0")
         release.wait_healthy()
     release.pay_invoice(["alice"])

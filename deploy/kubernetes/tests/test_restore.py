@@ -1,10 +1,14 @@
-"""Losing a majority of the volumes, and restoring the cluster as the chart's README describes."""
+"""Losing a majority of the volumes or a whole region, and restoring the cluster as the manual describes."""
+
+import json
+from datetime import UTC, datetime
 
 import pytest
 
 from harness.commands import CommandError, until
-from harness.kubectl import is_ready
-from harness.payments import payments
+from harness.kubectl import is_ready, secret
+from harness.payments import payments, shop
+from harness.release import Release
 from harness.restoring import restore, restore_from_recovery_file
 from harness.sidecars import expose_sidecars, install_with_sidecars
 
@@ -35,12 +39,34 @@ def save_last_backup(release, pod):
     until(f"{pod} saves a backup", lambda: release.kubectl("exec", pod, "--", "muxcli", *arguments) is not None)
 
 
+def assert_refused(release, invoices, lnds):
+    for invoice in invoices:
+        with pytest.raises(CommandError, match=f'"code": {INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS}'):
+            release.namespace.pay(invoice["payment_request"], lnds)
+
+
+def show(release, invoices, field):
+    return [release.muxcli("invoice", "show", invoice["hash"])[field] for invoice in invoices]
+
+
+def check_books(release):
+    """Returns the report of `books check`, which also fails if it only lists the downtime of a proxy as a gap."""
+    try:
+        return release.muxcli("books", "check")
+    except CommandError as error:
+        if not error.output.startswith("{"):
+            raise
+        return json.JSONDecoder().raw_decode(error.output)[0]
+
+
 def test_restore_from_a_backup(new_release):
     release = new_release
     release.install()
     with payments(release):
         release.upgrade("backup.enabled=true")
         assert release.run_backup()
+    release.upgrade("backup.persistence.invoices=1000000")
+    assert release.kubectl.get("pvc", "mux-backups")["spec"]["resources"]["requests"]["storage"] == "20Gi"
     # The restore must use the latest backup, which has more invoices than the first.
     assert release.run_backup()
     invoices = release.invoice_hashes()
@@ -52,43 +78,70 @@ def test_restore_from_a_backup(new_release):
         restored.upgrade("replicas=3")
 
 
-def test_restore_recovers_the_payments_since_the_backup_from_the_sidecars(new_release):
-    release, namespace = new_release, new_release.namespace
+def test_lost_region_is_restored_from_s3_and_its_returning_node_completes_the_books(s3_url, region):
+    """Follows docs/lost-region.md. alice is lost with the region, and bob survives."""
+    region.init_cluster()
+    release, kubectl = Release(region), region.kubectl
+    # The schedule is never due, because a later backup could include the payments.
+    release.values["backup"] |= {"enabled": True, "schedule": "0 0 29 2 *", "repository": f"s3:{s3_url}", "existingSecret": "s3"}
+    release.overrides.append("restore.dryRun=true")
+    kubectl.apply(secret("s3", {"AWS_ACCESS_KEY_ID": b"test", "AWS_SECRET_ACCESS_KEY": b"test"}))
+    kept = [secret(name, {}) | {"data": kubectl.get("secret", name)["data"]} for name in ("s3", "lnd-alice", "lnd-bob")]
     install_with_sidecars(release)
     expose_sidecars(release)
-    paid = [release.muxcli("invoice", "add", "2500sat")]
-    release.upgrade("backup.enabled=true", once=["restore.dryRun=true"])
-    release.upgrade("backup.persistence.invoices=1000000", once=["restore.dryRun=true"])
-    assert release.kubectl.get("pvc", "mux-backups")["spec"]["resources"]["requests"]["storage"] == "20Gi"
-    # A scheduled backup could include the payments.
-    release.kubectl("patch", "cronjob", "mux-backup", "--patch", '{"spec": {"suspend": true}}')
-    assert release.run_backup()
-    paid += [release.muxcli("invoice", "add", "2500sat", *flags) for flags in ([], ["--stateless"])]
-    for invoice in paid:
-        namespace.pay(invoice["payment_request"])
+    at_bob = [release.muxcli("invoice", "add", "2500sat")]
+    with shop(release) as report:
+        assert release.run_backup()
+    assert report.shop["paid"]
 
-    def settle_indexes(cluster):
-        return [cluster.muxcli("invoice", "show", invoice["hash"])["settle_index"] for invoice in paid]
+    at_bob += [release.muxcli("invoice", "add", "2500sat", *flags) for flags in ([], ["--stateless"])]
+    at_alice, unpaid, held = (release.muxcli("invoice", command, "2500sat") for command in ("add", "add", "hold"))
+    region.start_payment(held["payment_request"], ["alice"])
+    until("alice holds a payment", lambda: show(release, [held], "state") == ["accepted"])
+    kubectl("create", "job", "drill", "--from=cronjob/mux-dry-run")
+    assert region.wait_job("drill")
+    assert "Dry run: nothing was changed" in kubectl("logs", "job/drill", "--container=restore")
+    # In a real loss, the last entries do not reach bob's copy of the Raft log. The replay stops here to the same effect, so
+    # each of the following payments is only in the journal of its node.
+    replay = f"restore.replayUntil={datetime.now(UTC).isoformat(timespec='seconds')}"
+    for invoice in at_bob:
+        region.pay(invoice["payment_request"], ["bob"])
+    region.pay(at_alice["payment_request"], ["alice"])
+    paid = [*at_bob, at_alice]
+    until("the invoices are settled", lambda: all(show(release, paid, "settle_index")))
+    indexes, invoices = show(release, paid, "settle_index"), release.invoice_hashes()
 
-    until("the invoices are settled", lambda: all(settle_indexes(release)))
-    unpaid = release.muxcli("invoice", "add", "2500sat")
-    release.kubectl("create", "job", "drill", "--from=cronjob/mux-dry-run")
-    assert namespace.wait_job("drill")
-    assert "Dry run: nothing was changed" in release.kubectl("logs", "job/drill", "--container=restore")
-    invoices, indexes = release.invoice_hashes(), settle_indexes(release)
-    release.scale_pods(0)
-    wipe(release, 0, 1, 2)
+    region.destroy()
+    with region.stopped_lnd("alice"):
+        region.recreate()
+        kubectl.apply(*kept)
+        restored = restore_from_recovery_file(release, replay)
+        output = kubectl("logs", "job/mux-b-restore", "--container=restore")
+        assert "GAP alice," in output and "GAP bob," not in output and "not fenced at alice." in output, output
+        restored.upgrade("replicas=1", wait=False)
+        in_doubt = until("the held HTLC is in doubt", lambda: restored.muxcli("status")["restoration"]["in_doubt"], 240)
+        assert until("the wait for alice ends", lambda: restored.muxcli("restore", "accept"))["given_up"] == in_doubt
+        restored.wait_healthy(down=["alice"])
+        restored.upgrade("replicas=3", wait=False)
+        restored.wait_healthy(down=["alice"])
+        assert restored.invoice_hashes() == invoices
+        assert show(restored, paid, "settle_index") == [*indexes[:-1], 0]
+        assert_refused(restored, [*paid, unpaid], ["bob"])
+        restored.pay_invoice(["bob"])
+        assert restored.run_backup()
 
-    restored = restore_from_recovery_file(release, "backup.persistence.existingClaim=mux-backups")
-    assert restored.invoice_hashes() == invoices
-    namespace.pay(unpaid["payment_request"])
-    restored.pay_invoice()
-    for invoice in paid:
-        with pytest.raises(CommandError, match=f'"code": {INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS}'):
-            namespace.pay(invoice["payment_request"])
-    assert settle_indexes(restored) == indexes
+    region.lnd_namespace.wait_ready("alice-0")
+    restored.wait_healthy()
+    until("the gap has ended", lambda: restored.muxcli("status")["restoration"]["gaps"] == [])
+    assert show(restored, paid, "settle_index") == indexes
+    assert_refused(restored, paid, ["alice"])
+    region.pay(unpaid["payment_request"], ["alice"])
+    until("the hold invoice is decided", lambda: restored.muxcli("invoice", "settle", "--preimage", held["preimage"]))
+    until("alice has collected both", lambda: show(restored, [unpaid, held], "state") == ["settled"] * 2)
     (new,) = restored.invoice_hashes() - invoices
     assert 10**14 < restored.muxcli("invoice", "show", new)["settle_index"] < 2**53
+    books = check_books(restored)
+    assert not books["differences"] and books["receipts"] >= books["payments"] > len(paid), books
 
 
 def test_restore_from_the_last_replica_and_replace_its_volume(new_release):
