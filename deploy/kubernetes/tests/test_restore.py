@@ -50,7 +50,7 @@ def show(release, invoices, field):
 
 
 def check_books(release):
-    """Returns the report of `books check`, which also fails if it only lists the downtime of a proxy as a gap."""
+    """Returns the report of `books check`, even if the command exits with an error."""
     try:
         return release.muxcli("books", "check")
     except CommandError as error:
@@ -89,8 +89,9 @@ def test_lost_region_is_restored_from_s3_and_its_returning_node_completes_the_bo
     kept = [secret(name, {}) | {"data": kubectl.get("secret", name)["data"]} for name in ("s3", "lnd-alice", "lnd-bob")]
     install_with_sidecars(release)
     expose_sidecars(release)
-    at_bob = [release.muxcli("invoice", "add", "2500sat")]
     with shop(release) as report:
+        # A replica that has only just connected to a node leaves it out of the route hints.
+        at_bob = [release.muxcli("invoice", "add", "2500sat")]
         assert release.run_backup()
     assert report.shop["paid"]
 
