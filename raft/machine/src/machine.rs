@@ -34,6 +34,7 @@
 //! * `OfferBook` ([`offers`]): BOLT 12 offers.
 //! * `DiskSpace` ([`disk_space`]): the reserve of disk space. `Shares` ([`shares`]): the bounds on each application.
 //! * `Calendar` ([`clock`]): the corrections of dates. `DefinitionRecords` ([`definition`]): what replaces configuration keys.
+//! * `KeyPhase` ([`credential_key`]): the rotation of the key behind all credentials.
 //! * `ApplicationData` (`application_data`): macaroon root keys and deleted invoices. `WebhookRegistry` (`webhooks`,
 //!   `delivery_cursor`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
 //!
@@ -50,6 +51,7 @@ mod archiving;
 mod channels;
 pub mod clock;
 pub mod command;
+pub mod credential_key;
 pub mod definition;
 mod delivery_cursor;
 mod desired_members;

@@ -14,8 +14,8 @@ const NOTE: &str = "set-aside-as";
 /// The quarantine directory, with one subdirectory for each removed replica.
 const PLACE: &str = "set-aside";
 /// Entries that are not moved: the quarantine's own files, the running process's lock, the directory that `mkfs`
-/// creates, and the renewed certificates, which belong to the member slot.
-const STAYS: [&str; 5] = [NOTE, PLACE, "LOCK", "lost+found", "renewed-certificates"];
+/// creates, and the renewed certificates and the credential keys, which belong to the member slot.
+const STAYS: [&str; 6] = [NOTE, PLACE, "LOCK", "lost+found", "renewed-certificates", "credential-keys"];
 
 /// Durably marks the data directory to be quarantined at the next start. Blocks.
 pub(super) fn set_aside_at_start(dir: &Path, id: ReplicaId) -> io::Result<()> {

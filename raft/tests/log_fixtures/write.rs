@@ -102,6 +102,7 @@ fn commands_of_recovery() -> Vec<Command> {
 }
 
 fn commands_of_definition() -> Vec<Command> {
+    use mux_raft::machine::credential_key::KeyPhase;
     use mux_raft::machine::definition::{DefinitionCommand, Join, JoinTerms, PayingTerms, Signed};
     use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy};
     let node = support::node(77);
@@ -130,6 +131,7 @@ fn commands_of_definition() -> Vec<Command> {
         DefinitionCommand::SetWebhookNetworks { networks, replaces: None },
         DefinitionCommand::Join(Box::new(join)),
         DefinitionCommand::SetTerms { node, terms: terms(false, [2; 32]), replaces: [1; 32] },
+        DefinitionCommand::SetCredentialKey(KeyPhase { number: 1, fingerprint: [4; 16], overlaps: true }),
     ];
     commands.map(Command::from).into()
 }

@@ -9,6 +9,7 @@ mod channels;
 mod clients;
 mod clock;
 mod commitments;
+mod credential_key;
 mod definition;
 mod disk_space;
 mod extensions;

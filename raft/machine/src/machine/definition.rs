@@ -5,6 +5,7 @@
 
 use super::apply::ApplyEffects;
 use super::command::Command;
+use super::credential_key::KeyPhase;
 use super::level;
 use super::links::unknown;
 use super::model::{FrontNodeAccess, FrontNodeMode, FrontNodePolicy};
@@ -126,6 +127,8 @@ pub enum DefinitionCommand {
         /// The former record's MAC.
         replaces: Mac,
     },
+    /// Begins a rotation of the credential key, or ends its overlap. That changes which MACs are valid.
+    SetCredentialKey(KeyPhase),
 }
 
 /// The arguments of [`Command::PutFrontNodeAccess`], and the terms that take effect with them.
@@ -160,7 +163,7 @@ impl DefinitionCommand {
     pub(super) fn is_revocation(&self) -> bool {
         match self {
             Self::SetDomain(_) | Self::SetZone { .. } => false,
-            Self::SetWebhookNetworks { .. } | Self::SetTerms { .. } => true,
+            Self::SetWebhookNetworks { .. } | Self::SetTerms { .. } | Self::SetCredentialKey(_) => true,
             Self::Join(join) => join.terms.value.paying.is_some(),
         }
     }
@@ -178,6 +181,7 @@ impl DefinitionCommand {
             }
             Self::Join(join) => join.file.iter().any(is_long) || has_long_text(&join.terms.value),
             Self::SetTerms { terms, .. } => has_long_text(&terms.value),
+            Self::SetCredentialKey(_) => false,
         }
     }
 }
@@ -256,6 +260,11 @@ impl State {
                     return invalid(CHANGED_MEANWHILE);
                 }
                 self.definition.webhook_networks = Some(networks.clone());
+            }
+            DefinitionCommand::SetCredentialKey(phase) => {
+                if !self.advance_credential_key(*phase) {
+                    return invalid("the cluster has another credential key");
+                }
             }
             DefinitionCommand::Join(join) => return self.join_front_node(step, join),
             DefinitionCommand::SetTerms { node, terms, replaces } => {

@@ -16,6 +16,7 @@ pub(super) use tagged_fields::TaggedFields;
 use super::archive::ArchiveRecord;
 use super::clock::Calendar;
 use super::command::Command;
+use super::credential_key::KeyPhase;
 use super::definition::DefinitionRecords;
 use super::disk_space::DiskSpace;
 use super::level;
@@ -56,6 +57,7 @@ tagged_struct! {
         8 => pub(super) pruning: PruningProgress,
         10 => pub(super) lineage: Lineage,
         12 => pub(super) definition: DefinitionRecords,
+        14 => pub(super) credential_key: KeyPhase,
     }
 }
 

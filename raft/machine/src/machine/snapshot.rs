@@ -125,14 +125,17 @@ impl State {
             pruning: self.pruning,
             lineage: self.recovery.lineage.clone(),
             definition: self.definition.clone(),
+            credential_key: self.credential_key,
         }
     }
 
     fn set_extension(&mut self, extension: StateExtension) {
-        let StateExtension { disk_space, clock, shares, pruning, lineage, definition } = extension;
+        let StateExtension { disk_space, clock, shares, pruning, lineage, definition, credential_key } =
+            extension;
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
         self.recovery.lineage = lineage;
         self.definition = definition;
+        self.credential_key = credential_key;
     }
 
     /// Returns a copy of the stored parts of the state, without the indexes, for encoding a snapshot.
@@ -164,6 +167,7 @@ impl State {
             shares: self.shares.clone(),
             pruning: self.pruning,
             definition: self.definition.clone(),
+            credential_key: self.credential_key,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }

@@ -10,6 +10,7 @@ use super::archive_reads::LoadedRecords;
 use super::channels::ChannelsByNode;
 use super::clock::Calendar;
 use super::command::RequestId;
+use super::credential_key::KeyPhase;
 use super::definition::DefinitionRecords;
 use super::desired_members::DesiredMembers;
 use super::disk_space::DiskSpace;
@@ -106,6 +107,8 @@ pub struct State {
     pub(super) pruning: PruningProgress,
     /// The cluster's definition, from feature level 13 on.
     pub(super) definition: DefinitionRecords,
+    /// The credential key that is in force, from feature level 13 on.
+    pub(super) credential_key: KeyPhase,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,
