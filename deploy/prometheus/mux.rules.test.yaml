@@ -332,6 +332,22 @@ tests:
               summary: "mux: a privileged record in the Raft log has a wrong MAC, and is ignored"
               runbook_url: deploy/runbooks/MuxDefinitionRejected.md
 
+  - name: a replica lacks the credential key for ten minutes
+    interval: 1m
+    input_series:
+      - {series: 'mux_credential_key_missing{job="mux",instance="mux-0"}', values: '0x20'}
+      - {series: 'mux_credential_key_missing{job="mux",instance="mux-1"}', values: '1x10 0x9'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: MuxCredentialKeyMissing}
+      - eval_time: 5m
+        alertname: MuxCredentialKeyMissing
+        exp_alerts:
+          - exp_labels: {job: mux, instance: mux-1, severity: critical}
+            exp_annotations:
+              summary: "mux-1 lacks the credential key, so it accepts no macaroon"
+              runbook_url: deploy/runbooks/MuxCredentialKeyMissing.md
+      - {eval_time: 12m, alertname: MuxCredentialKeyMissing}
+
   - name: one zone holds a majority until a replica moves
     interval: 1m
     input_series:

@@ -26,6 +26,7 @@ const FILES: &[&str] = &[
     "mux/v1/books.proto",
     "mux/v1/certificate.proto",
     "mux/v1/clock.proto",
+    "mux/v1/credential_key.proto",
     "mux/v1/address.proto",
     "mux/v1/application.proto",
     "mux/v1/ledger.proto",

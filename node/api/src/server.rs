@@ -3,8 +3,8 @@
 use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
     AddressApi, ApplicationApi, BooksApi, CertificateApi, ClockApi, Cluster, ConsoleApi, Context,
-    DecommissionApi, DefinitionApi, FirewallApi, Invoices, JoinApi, LedgerApi, LnmuxService, OfferApi,
-    RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
+    CredentialKeyApi, DecommissionApi, DefinitionApi, FirewallApi, Invoices, JoinApi, LedgerApi,
+    LnmuxService, OfferApi, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
 };
 use crate::hidden_paths::hide_paths;
 use crate::instrument::InstrumentLayer;
@@ -20,6 +20,7 @@ use mux_proto::mux::v1::certificate_service_server::CertificateServiceServer;
 use mux_proto::mux::v1::clock_service_server::ClockServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
+use mux_proto::mux::v1::credential_key_service_server::CredentialKeyServiceServer;
 use mux_proto::mux::v1::decommission_service_server::DecommissionServiceServer;
 use mux_proto::mux::v1::definition_service_server::DefinitionServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
@@ -37,7 +38,7 @@ use muxd_common::error_chain::chain;
 use muxd_common::task;
 use muxd_common::tls::ApiTls;
 use muxd_replica::audit;
-use muxd_replica::macaroon::{Admission, Revocations, check_revocation};
+use muxd_replica::macaroon::{Admission, check_revocation};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -111,6 +112,7 @@ fn reflection() -> anyhow::Result<Routes> {
         .with_service_name("mux.v1.ClockService")
         .with_service_name("mux.v1.ClusterService")
         .with_service_name("mux.v1.ConsoleService")
+        .with_service_name("mux.v1.CredentialKeyService")
         .with_service_name("mux.v1.DecommissionService")
         .with_service_name("mux.v1.DefinitionService")
         .with_service_name("mux.v1.FirewallService")
@@ -145,6 +147,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
         .add_service(BooksServiceServer::new(BooksApi(Arc::clone(&context))))
         .add_service(CertificateServiceServer::new(CertificateApi(Arc::clone(&context))))
+        .add_service(CredentialKeyServiceServer::new(CredentialKeyApi(Arc::clone(&context))))
         .add_service(ClockServiceServer::new(ClockApi(Arc::clone(&context))))
         .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
         .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
@@ -179,7 +182,7 @@ impl ApiRoutes {
     pub async fn new(context: Arc<Context>, admission: Admission) -> Result<Self, String> {
         let (health, health_service) = tonic_health::server::health_reporter();
         let stop = context.stop();
-        let revocations = Arc::new(Revocations::new(context.consensus()));
+        let revocations = Arc::clone(&context.revocations);
         let routes = reflection().map_err(|error| format!("{error:#}"))?;
         let routes = add_services(routes.add_service(health_service), Arc::clone(&context));
         let shares = Arc::clone(&context.shares);

@@ -33,6 +33,7 @@ mod hints;
 mod htlc;
 mod indexes;
 mod invoice;
+mod keys;
 mod ledger;
 mod lnurl;
 mod macaroon;
@@ -88,11 +89,17 @@ pub fn main(arguments: Vec<OsString>, version: &'static str, formats: &dyn Forma
 /// Runs one command and writes its result to standard output.
 pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
     let json = cli.json;
-    // These commands work offline.
     match &cli.command {
+        // These commands work offline.
         Command::Decode { text, qr } => return decode::run(text, *qr, json),
         Command::Completion { shell } => return completion::run(*shell, json),
         Command::Lnurl { address, qr } => return lnurl::run(address, *qr, json),
+        // These commands connect to every replica.
+        Command::Certificates(command) => {
+            return Box::pin(certificates::run(command, &cli.target, json)).await;
+        }
+        Command::Keys(command) => return Box::pin(keys::run(command, &cli.target, json)).await,
+        Command::Doctor { strict } => return Box::pin(doctor::run(&cli.target, *strict, json)).await,
         _ => {}
     }
     // These commands connect only if they need to.
@@ -106,12 +113,6 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         && let Some(former) = &args.former
     {
         return output::print(&desired_members::run_in_place_of(former, &cli.target, args, json).await?);
-    }
-    if let Command::Certificates(command) = &cli.command {
-        return Box::pin(certificates::run(command, &cli.target, json)).await;
-    }
-    if let Command::Doctor { strict } = &cli.command {
-        return Box::pin(doctor::run(&cli.target, *strict, json)).await;
     }
     let mut client = Client::connect(&cli.target).await?;
     let text = match cli.command {
@@ -148,6 +149,7 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Hints { amount } => hints::run(&mut client, amount, json).await?,
         Command::Backup(_)
         | Command::Certificates(_)
+        | Command::Keys(_)
         | Command::Firewall(_)
         | Command::Doctor { .. }
         | Command::Decode { .. }

@@ -1,7 +1,8 @@
 //! A replica's side of `muxcli certificates renew`. `init::renewal` is the side that has the CA keys.
 //!
 //! The two sides trust neither the API nor a relaying replica. A replica signs its report with its Raft key, and carries
-//! out only an order that the Raft CA has signed. No private key leaves its machine.
+//! out only an order that the Raft CA has signed. No private key leaves its machine. An order can also deliver the
+//! credential keys, encrypted to a one-time key from the report.
 //!
 //! * `x509`: reads certificates. `signature`: signs reports and orders.
 //! * `store`: the renewed files in the data directory. `installer`: reports, and carries out orders.
@@ -13,8 +14,8 @@ mod x509;
 
 pub use installer::{CertificateInstaller, Listeners};
 pub use store::{CertificateStore, TlsFiles};
-pub(crate) use store::{PUBLIC_MODE, SECRET_MODE, replace_file};
-pub(crate) use x509::API_CA_PREFIX;
+pub(crate) use store::{PUBLIC_MODE, SECRET_MODE, replace_bytes, replace_file};
+pub(crate) use x509::{API_CA_PREFIX, FIRST_RAFT_CA_SUFFIX, RAFT_CA_PREFIX};
 pub use x509::{Certificate, to_pem};
 
 /// The most predecessors that a Raft CA stays linked to. rustls accepts six intermediate certificates.

@@ -23,6 +23,7 @@ pub use local::{LocalDefinition, Vetting};
 pub(crate) use merge::is_removed;
 pub use merge::{Effective, PayingMacaroon, domain, from_log, zones};
 
+use crate::credentials::Keyring;
 use certificates::CertificateFiles;
 use mux_raft::machine::State;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed, DefinitionKey};
@@ -35,8 +36,13 @@ pub const SET_UP_SENDING: &str = "run `muxd setup --sending` on a front node's m
 /// The source of a replica's [`Effective`] definition.
 pub struct Definition {
     local: LocalDefinition,
-    key: DefinitionKey,
+    keys: KeySource,
     cache: Mutex<Cache>,
+}
+
+enum KeySource {
+    Fixed(DefinitionKey),
+    Rotating(Arc<Keyring>),
 }
 
 #[derive(Default)]
@@ -49,14 +55,46 @@ struct Cache {
 impl Definition {
     /// Reads the configured certificates, which blocks.
     pub fn new(local: LocalDefinition, key: DefinitionKey) -> Arc<Self> {
-        let definition = Self { local, key, cache: Mutex::default() };
+        Self::with_keys(local, KeySource::Fixed(key))
+    }
+
+    /// Like [`Self::new`], but follows the rotations of the credential key.
+    pub fn with_keyring(local: LocalDefinition, keyring: Arc<Keyring>) -> Arc<Self> {
+        Self::with_keys(local, KeySource::Rotating(keyring))
+    }
+
+    fn with_keys(local: LocalDefinition, keys: KeySource) -> Arc<Self> {
+        let definition = Self { local, keys, cache: Mutex::default() };
         definition.read_certificates();
         Arc::new(definition)
     }
 
     /// Creates a definition that accepts no signed record.
     pub(crate) fn without_key(local: LocalDefinition) -> Arc<Self> {
-        Self::new(local, ClusterKeys::derive(&ClusterSeed::from_bytes(rand::random())).definition().clone())
+        Self::new(local, random_key())
+    }
+
+    /// Returns the key at this state. A replica that lacks the credential key accepts no signed record.
+    fn key(&self, state: &State) -> DefinitionKey {
+        match &self.keys {
+            KeySource::Fixed(key) => key.clone(),
+            KeySource::Rotating(keyring) => {
+                keyring.at(state).map_or_else(|_| random_key(), |keys| keys.definition_key())
+            }
+        }
+    }
+
+    /// Returns the number of the credential key that signs at this state, or `None` if the replica lacks it.
+    fn key_number(&self, state: &State) -> Option<u32> {
+        match &self.keys {
+            KeySource::Fixed(_) => Some(state.credential_key().number),
+            KeySource::Rotating(keyring) => keyring.at(state).ok().map(|keys| keys.current.number),
+        }
+    }
+
+    /// Returns whether the replica has the key of this state. Otherwise a wrong MAC says nothing about a record.
+    fn has_key_of(&self, state: &State) -> bool {
+        self.key_number(state) == Some(state.credential_key().number)
     }
 
     pub fn local(&self) -> &LocalDefinition {
@@ -81,7 +119,11 @@ impl Definition {
     /// Computes the definition at this state.
     pub fn refresh(&self, state: &State) -> Arc<Effective> {
         let mut cache = self.cache.lock();
-        let effective = Arc::new(merge::merge(&self.local, &cache.certificates, &self.key, state));
+        let mut effective = merge::merge(&self.local, &cache.certificates, &self.key(state), state);
+        if !self.has_key_of(state) {
+            effective.rejected.clear();
+        }
+        let effective = Arc::new(effective);
         cache.effective = Some((state.definition().revision, Arc::clone(&effective)));
         effective
     }
@@ -98,4 +140,8 @@ impl Definition {
             None => SET_UP_SENDING.into(),
         }
     }
+}
+
+fn random_key() -> DefinitionKey {
+    ClusterKeys::derive(&ClusterSeed::from_bytes(rand::random())).definition().clone()
 }

@@ -8,6 +8,7 @@ mod add_replica;
 mod contents;
 mod files;
 mod join;
+mod key_directory;
 mod kubernetes;
 mod pki;
 mod plan;
@@ -20,6 +21,8 @@ mod restored_files;
 pub use add_replica::{AddReplica, AddedReplica, add_replica, next_steps_of_added};
 #[doc(hidden)]
 pub use join::plan_joins;
+#[doc(hidden)]
+pub use key_directory::KeyDirectory;
 pub use kubernetes::{SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file};
 pub use plan::{API_PORT, ClusterPlan, METRICS_PORT, ReplicaPlan};
 #[doc(hidden)]
@@ -27,7 +30,8 @@ pub use ports::FixedPorts;
 pub use recovery_file::{RECOVERY_FILE, RecoveryFile};
 #[doc(hidden)]
 pub use renewal::{
-    ApiIssuer, CertificateConnection, Renewal, RenewalMode, RenewedReplica, api_addresses, renew_certificates,
+    ApiIssuer, CertificateConnection, Renewal, RenewalMode, RenewedReplica, api_addresses,
+    deliver_credential_keys, renew_certificates, require_replaced_keys,
 };
 #[doc(hidden)]
 pub use restored_files::{RestoredChanges, RestoredFiles};

@@ -11,6 +11,8 @@ pub mod certificates;
 pub mod clocks;
 pub mod config;
 #[doc(hidden)]
+pub mod credentials;
+#[doc(hidden)]
 pub mod definition;
 pub mod fault;
 pub mod founding_order;

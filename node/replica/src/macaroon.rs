@@ -2,7 +2,8 @@
 //!
 //! A macaroon lists its permissions ([`Permission`]) and conditions (caveats), and is signed with a root key. Root keys
 //! are derived from the cluster seed and a numeric ID, so no replica stores them and every replica accepts the same
-//! macaroons. A revocation records the root key's ID in the Raft log ([`RootKeys`]).
+//! macaroons. A revocation records the root key's ID in the Raft log ([`RootKeys`]). A rotation of the credential key
+//! changes all root keys.
 //!
 //! * `identifier`: the encoding of the permissions and the root key ID.
 //! * `caveat`: the checks of the caveats.
@@ -38,7 +39,7 @@ use muxd_common::macaroon as format;
 pub use muxd_common::macaroon::{Macaroon, Malformed};
 pub use permission::{Permission, Standard};
 pub use refusal::Refusal;
-pub use revocations::{REVOCATION_LEASE, Revocations, check_revocation};
+pub use revocations::{REVOCATION_LEASE, Revocations, check_revocation, credential_key_of};
 pub use revoked::RevokedCredentials;
 
 #[cfg(test)]

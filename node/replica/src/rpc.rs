@@ -44,7 +44,7 @@ pub const RPCS: &[Rpc] = &[
     scoped("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe").long_lived(),
     scoped("/lnrpc.Lightning/DeleteCanceledInvoice", WRITE_INVOICES).audited().delete("/v1/invoices"),
     scoped("/lnrpc.Lightning/DecodePayReq", OFFCHAIN).get("/v1/payreq/{pay_req}").without_quorum(),
-    granted(Baking, "/lnrpc.Lightning/BakeMacaroon", BAKE_MACAROONS).post("/v1/macaroon"),
+    granted(Baking, "/lnrpc.Lightning/BakeMacaroon", BAKE_MACAROONS).post("/v1/macaroon").issuing(),
     granted(Baking, "/lnrpc.Lightning/ListMacaroonIDs", READ_MACAROONS).get("/v1/macaroon/ids"),
     granted(Baking, "/lnrpc.Lightning/DeleteMacaroonID", WRITE_MACAROONS)
         .delete("/v1/macaroon/{root_key_id}"),
@@ -114,6 +114,8 @@ pub const RPCS: &[Rpc] = &[
     // Expired certificates can have cost the quorum.
     rpc("/mux.v1.CertificateService/GetCertificates", OPERATE).without_quorum(),
     rpc("/mux.v1.CertificateService/InstallCertificates", OPERATE).without_quorum(),
+    rpc("/mux.v1.CredentialKeyService/GetCredentialKey", OPERATE),
+    rpc("/mux.v1.CredentialKeyService/SetCredentialKey", OPERATE),
     granted(Administration, "/mux.v1.ClusterService/Drain", OPERATE).without_quorum(),
     rpc("/mux.v1.ClusterService/ResolveHtlc", OPERATE),
     rpc("/mux.v1.ClusterService/UpdateSettings", OPERATE),
@@ -180,25 +182,25 @@ pub const RPCS: &[Rpc] = &[
         .get("/mux/v1/timeline")
         .without_quorum(),
     // Webhooks make replicas send requests, and their URLs can be secret.
-    granted(Webhooks, "/mux.v1.WebhookService/AddWebhook", OPERATE).post("/mux/v1/webhooks"),
+    granted(Webhooks, "/mux.v1.WebhookService/AddWebhook", OPERATE).post("/mux/v1/webhooks").issuing(),
     granted(Webhooks, "/mux.v1.WebhookService/ListWebhooks", OPERATE).get("/mux/v1/webhooks"),
     granted(Webhooks, "/mux.v1.ConsoleService/ListWebhookFailures", OPERATE).get("/mux/v1/webhooks/failures"),
     granted(Webhooks, "/mux.v1.WebhookService/UpdateWebhook", OPERATE),
     granted(Webhooks, "/mux.v1.WebhookService/RemoveWebhook", OPERATE),
-    granted(Webhooks, "/mux.v1.WebhookService/GetWebhookSecret", OPERATE),
+    granted(Webhooks, "/mux.v1.WebhookService/GetWebhookSecret", OPERATE).issuing(),
     granted(Webhooks, "/mux.v1.WebhookService/TestWebhook", OPERATE).post("/mux/v1/webhook/test"),
     granted(Webhooks, "/mux.v1.WebhookService/RedeliverEvent", OPERATE).post("/mux/v1/webhook/redeliver"),
     // All applications share the names of one domain.
     granted(Administration, "/mux.v1.AddressService/AddAddress", OPERATE).post("/mux/v1/addresses"),
     granted(Administration, "/mux.v1.AddressService/RemoveAddress", OPERATE),
     scoped("/mux.v1.AddressService/ListAddresses", READ_INVOICES).get("/mux/v1/addresses"),
-    rpc("/mux.v1.ApplicationService/AddApplication", BAKE_MACAROONS),
-    rpc("/mux.v1.ApplicationService/RotateApplication", BAKE_MACAROONS),
+    rpc("/mux.v1.ApplicationService/AddApplication", BAKE_MACAROONS).issuing(),
+    rpc("/mux.v1.ApplicationService/RotateApplication", BAKE_MACAROONS).issuing(),
     rpc("/mux.v1.ApplicationService/UpdateApplication", OPERATE),
     rpc("/mux.v1.ApplicationService/RemoveApplication", OPERATE),
     rpc("/mux.v1.ApplicationService/RaiseIndexes", OPERATE),
-    budget_admin("/mux.v1.ApplicationService/AddPayingApplication"),
-    budget_admin("/mux.v1.ApplicationService/RotatePayingApplication"),
+    budget_admin("/mux.v1.ApplicationService/AddPayingApplication").issuing(),
+    budget_admin("/mux.v1.ApplicationService/RotatePayingApplication").issuing(),
     budget_admin("/mux.v1.ApplicationService/SetApplicationBudget"),
     scoped("/mux.v1.ApplicationService/ListApplications", BOOKS).get("/mux/v1/applications"),
     granted(Baking, "/mux.v1.ApplicationService/ListRootKeys", READ_MACAROONS),
@@ -227,7 +229,7 @@ pub const RPCS: &[Rpc] = &[
     scoped("/mux.v1.SendingService/GetOutgoingPayment", OFFCHAIN).unlimited().get("/mux/v1/sending/payment"),
     scoped("/mux.v1.SendingService/SubscribePaymentEvents", OFFCHAIN).unlimited().long_lived(),
     budget_admin("/mux.v1.SendingService/SetBudget"),
-    budget_admin("/mux.v1.SendingService/BakeSpendingMacaroon"),
+    budget_admin("/mux.v1.SendingService/BakeSpendingMacaroon").issuing(),
     budget_admin("/mux.v1.SendingService/ResolvePayment"),
     budget_admin("/mux.v1.SendingService/ReconcilePayments"),
     budget_admin("/mux.v1.PayingNodeService/SetExclusive"),
@@ -267,6 +269,8 @@ pub struct Rpc {
     pub(crate) needs_quorum: bool,
     /// True if a call can stay open indefinitely, so that a revocation must end it.
     pub(crate) is_long_lived: bool,
+    /// True if the response has a macaroon or a webhook's secret, which a credential of the previous key must not get.
+    pub(crate) is_issuing: bool,
     /// True if one response can take hundreds of megabytes.
     is_large_list: bool,
     /// True if the handler needs the caller's rights over outgoing payments.
@@ -341,6 +345,7 @@ const fn open(path: &'static str) -> Rpc {
         is_always_audited: false,
         needs_quorum: false,
         is_long_lived: false,
+        is_issuing: false,
         is_large_list: false,
         is_about_sending: false,
         rest: None,
@@ -366,6 +371,10 @@ impl Rpc {
 
     const fn long_lived(self) -> Self {
         Self { is_long_lived: true, ..self }
+    }
+
+    const fn issuing(self) -> Self {
+        Self { is_issuing: true, ..self }
     }
 
     const fn large_list(self) -> Self {
@@ -471,6 +480,33 @@ mod tests {
         served.sort_unstable();
         declared.sort_unstable();
         assert_eq!(declared, served);
+    }
+
+    #[test]
+    fn exactly_the_rpcs_that_return_a_macaroon_or_a_secret_are_issuing() {
+        let mut count = 0;
+        for bytes in [mux_proto::DESCRIPTORS, mux_proto::lndapi::DESCRIPTORS] {
+            let files = prost_types::FileDescriptorSet::decode(bytes).unwrap().file;
+            let mut with_credential = Vec::new();
+            for file in &files {
+                for message in &file.message_type {
+                    if message.field.iter().any(|field| ["macaroon", "secret"].contains(&field.name())) {
+                        with_credential.push(format!(".{}.{}", file.package(), message.name()));
+                    }
+                }
+            }
+            for file in &files {
+                for service in &file.service {
+                    for method in &service.method {
+                        let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                        let is_issuing = with_credential.iter().any(|name| name == method.output_type());
+                        assert!(find(&path).is_none_or(|rpc| rpc.is_issuing == is_issuing), "{path}");
+                        count += usize::from(is_issuing);
+                    }
+                }
+            }
+        }
+        assert!(count >= 8, "{count}");
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! `muxd restore`: creates the data directories of a new cluster from a backup and the proxies' journals.
 //!
 //! * `recovery` has the steps. `logs` reads the copies of the Raft log, `takeover` fences the proxies, and `journals` and
-//!   `generations` read the receipts. `time` checks the clock.
+//!   `generations` read the receipts. `time` checks the clock, and `credential_key` the rotations of that key.
 //! * `payment_list` and `report` write what the operator reads.
 
+mod credential_key;
 mod generations;
 mod journals;
 mod logs;
@@ -216,11 +217,14 @@ impl RestoreRequest<'_> {
         // A proxy with `lnd.client_ca` requires a replica's certificate.
         let net = TlsNet::with_identity(ClientIdentity::new(&raft.tls_cert, &raft.tls_key));
         let clock = OffsetClock::new(NodeWiring::default().clock, self.overrides.wall_offset_ms);
+        let keyring = self.config().keyring(Arc::new(keys.clone()));
+        keyring.reload().map_err(|error| RestoreError::Refused(format!("{error:#}")))?;
         let sources = JournalSources {
             links: &links,
             security: self.security,
             net: Arc::new(JoinedNet { net, macaroons: None }),
             keys,
+            keyring: Some(keyring),
             copies: self.copies,
         };
         let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));

@@ -6,6 +6,7 @@ mod backups;
 mod budgets;
 mod closed_output;
 mod definition;
+mod keys;
 
 use crate::process_support::{DEADLINE, Process, plan, until};
 use muxd::init::{ClusterFiles, write_cluster};

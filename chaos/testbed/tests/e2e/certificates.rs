@@ -1,10 +1,11 @@
-//! `muxcli certificates renew` on a cluster that receives payments.
+//! `muxcli certificates renew` and `muxcli keys` on a cluster that receives payments.
 
 use crate::support::payments::BackgroundPayments;
-use crate::support::{ALICE, SOON, TestCluster};
+use crate::support::{ALICE, SOON, TestCluster, wait_until};
 use mux_proto::mux::raft::v1::RelayRequest;
 use mux_proto::mux::raft::v1::relay_client::RelayClient;
 use mux_testbed::cluster::ReplicaClient;
+use mux_testbed::payer::PaymentPlan;
 use muxd::NodeWiring;
 use muxd::lnd::EndpointConfig;
 use std::fs;
@@ -129,6 +130,62 @@ async fn replaced_keys_are_refused_while_proxies_and_clients_keep_working() {
     for replica in &mut world.cluster.replicas {
         replica.client = ReplicaClient::new(replica.grpc, &operator).unwrap();
     }
+    world.check_ledger().await;
+}
+
+/// Runs `muxcli keys` through the first replica, and checks its exit code and a part of its output.
+async fn keys(world: &TestCluster, dir: &Path, command: &[&str], code: i32, part: &str) {
+    let command = [&["keys"][..], command, &["--dir", dir.to_str().unwrap()][..]].concat();
+    let output = world.try_cli(0, &command).await;
+    assert!(
+        output.code == Some(code) && (output.out.contains(part) || output.err.contains(part)),
+        "{output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "restarts replicas"]
+async fn a_replica_that_misses_a_key_rotation_accepts_no_macaroon_but_settles_until_it_gets_the_key() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    world.cluster.wait_newest_level(SOON).await.unwrap();
+    let (operator, old) = (elsewhere(&world, "operator"), elsewhere(&world, "old"));
+    let (earlier_invoice, _) = world.invoice(400_000).await;
+
+    world.step("the key is rotated under payments while a replica is down");
+    world.cluster.replicas[2].process.terminate(SOON).await.unwrap();
+    let payments = BackgroundPayments::start(&world);
+    payments.wait_for_more(1).await;
+    keys(&world, &operator, &["rotate", "--keep-tls-keys"], 1, "the key is in force, but 1 of 3").await;
+    assert_eq!((serving(&world, &old).await, serving(&world, &operator).await), (2, 2));
+    payments.wait_for_more(2).await;
+    payments.stop().await;
+    keys(&world, &operator, &["finish"], 1, "--force").await;
+    keys(&world, &operator, &["finish", "--force"], 1, "the admin token").await;
+
+    world.step("the replica returns without the key, and settles an earlier invoice as the leader");
+    world.cluster.restart_replica(2).unwrap();
+    wait_until("doctor names the replica", || async {
+        let report = world.try_cli(0, &["doctor"]).await.out;
+        (report.contains("Replica 3 lacks the credential key") && report.contains("keys deliver"))
+            .then_some(())
+    })
+    .await;
+    wait_until("replica 3 leads", || async {
+        world.try_cli(0, &["transfer-leader", "3"]).await.done().then_some(())
+    })
+    .await;
+    world.pay_settled(PaymentPlan::new("from before the rotation", earlier_invoice, 2)).await;
+    assert_eq!((serving(&world, &old).await, serving(&world, &operator).await), (0, 2));
+
+    world.step("one command gives it the key, which outlasts a restart");
+    keys(&world, &operator, &["deliver"], 0, "Replica 3 has the key").await;
+    for replica in &mut world.cluster.replicas {
+        replica.client = ReplicaClient::new(replica.grpc, &operator).unwrap();
+    }
+    world.cluster.replicas[2].process.terminate(SOON).await.unwrap();
+    world.cluster.restart_replica(2).unwrap();
+    world.cluster.wait_ready(SOON).await.unwrap();
+    assert_eq!((serving(&world, &old).await, serving(&world, &operator).await), (0, 3));
     world.check_ledger().await;
 }
 

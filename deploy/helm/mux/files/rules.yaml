@@ -267,6 +267,14 @@ groups:
           summary: "{{ $labels.job }}: a privileged record in the Raft log has a wrong MAC, and is ignored"
           runbook_url: deploy/runbooks/MuxDefinitionRejected.md
 
+      - alert: MuxCredentialKeyMissing
+        expr: mux_credential_key_missing > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} lacks the credential key, so it accepts no macaroon"
+          runbook_url: deploy/runbooks/MuxCredentialKeyMissing.md
+
       - alert: MuxOfferUnreachable
         # One replica with a quorum is enough to answer, so the best view counts.
         expr: |

@@ -50,7 +50,7 @@ impl CertificateService for CertificateApi {
     }
 }
 
-async fn pass_on(context: &Context, id: ReplicaId, call: Call) -> Result<RelayResponse, Status> {
+pub(super) async fn pass_on(context: &Context, id: ReplicaId, call: Call) -> Result<RelayResponse, Status> {
     let own = context.consensus.status().borrow().id;
     if id == 0 || id == own {
         return context.handle(own, call).await;

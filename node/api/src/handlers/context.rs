@@ -26,11 +26,13 @@ use muxd_replica::NodeWiring;
 use muxd_replica::certificates::CertificateInstaller;
 use muxd_replica::clocks::FrontNodeClocks;
 use muxd_replica::config::{FrontNode, Invoices};
+use muxd_replica::credentials::Keyring;
 use muxd_replica::definition::{Definition, LocalDefinition};
 use muxd_replica::grpc_timeout::parse_timeout;
 use muxd_replica::joined::JoinedMacaroons;
 use muxd_replica::link::{LinkStatus, Links};
 use muxd_replica::lnurl::{AddressDirectory, Payees};
+use muxd_replica::macaroon::Revocations;
 use muxd_replica::offers::OfferMessenger;
 use muxd_replica::sending::Sender;
 use muxd_replica::webhook::LatestFailures;
@@ -108,7 +110,11 @@ pub struct Context {
 pub struct SharedContext {
     pub(super) config: ApiConfig,
     pub(super) consensus: Arc<dyn Consensus>,
+    /// The keys from the seed alone. Credentials need those of [`Context::valid_keys`].
     pub(super) keys: Arc<ClusterKeys>,
+    #[doc(hidden)]
+    pub keyring: Arc<Keyring>,
+    pub(crate) revocations: Arc<Revocations>,
     pub(super) addresses: Arc<AddressDirectory>,
     #[doc(hidden)]
     pub definition: Arc<Definition>,
@@ -186,7 +192,15 @@ impl Context {
     ) -> Arc<Self> {
         let local = wiring.webhooks.add_to(LocalDefinition::default().with_payees(&config.payees));
         let definition = Definition::new(local, keys.definition().clone());
-        Self::with_definition(config, definition, consensus, keys, links, wiring, stop)
+        Self::with_definition(
+            config,
+            definition,
+            consensus,
+            Keyring::open(keys, Vec::new()),
+            links,
+            wiring,
+            stop,
+        )
     }
 
     /// Creates the context like [`Self::new`], with the definition that the other components share.
@@ -195,11 +209,12 @@ impl Context {
         config: ApiConfig,
         definition: Arc<Definition>,
         consensus: Arc<dyn Consensus>,
-        keys: Arc<ClusterKeys>,
+        keyring: Arc<Keyring>,
         links: LinkView,
         wiring: NodeWiring,
         stop: CancellationToken,
     ) -> Arc<Self> {
+        let keys = Arc::clone(keyring.seed_keys());
         super::backup::record_backup_saved(0);
         super::backup::record_backup_stored(0);
         let addresses =
@@ -207,9 +222,11 @@ impl Context {
         let shared = Arc::new(SharedContext {
             sender: Sender::new(Arc::clone(&consensus), wiring.clone(), stop.clone()),
             shares: Arc::new(ReplicaShares::new(Arc::clone(&consensus))),
+            revocations: Arc::new(Revocations::new(Arc::clone(&consensus))),
             config,
             consensus,
             keys,
+            keyring,
             addresses,
             definition,
             links,

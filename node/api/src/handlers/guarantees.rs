@@ -1,4 +1,5 @@
-//! The guarantees that do not hold because of the feature level, the configuration, a macaroon or a node's version.
+//! The guarantees that do not hold because of the feature level, the configuration, a macaroon, a node's version or an
+//! unfinished rotation of the credential key.
 //!
 //! Each replica checks its own links. The console and `muxcli status` collect the results of all replicas as alarms.
 
@@ -18,10 +19,11 @@ enum Cause {
     NoJournal,
     NoFence,
     NodeVersion,
+    KeyRotation,
 }
 
 /// Each cause with its metric label.
-const CAUSES: [(Cause, &str); 7] = [
+const CAUSES: [(Cause, &str); 8] = [
     (Cause::FeatureLevel, "feature_level"),
     (Cause::Permission, "permission"),
     (Cause::ForceCloseOff, "force_close_off"),
@@ -29,6 +31,7 @@ const CAUSES: [(Cause, &str); 7] = [
     (Cause::NoJournal, "no_journal"),
     (Cause::NoFence, "no_fence"),
     (Cause::NodeVersion, "node_version"),
+    (Cause::KeyRotation, "key_rotation"),
 ];
 
 /// A guarantee that does not hold.
@@ -224,7 +227,10 @@ impl Context {
         // A replica that has applied nothing does not know the cluster's level.
         let current = self.read_cluster(|state| (state.applied().index > 0).then(|| state.feature_level()));
         let replica = self.consensus.status().borrow().id;
-        current.and_then(of_level).into_iter().chain(of_nodes(replica, &nodes)).collect()
+        let rotation = current.and_then(|_| self.unfinished_rotation()).map(|(summary, remedy)| {
+            DisabledGuarantee { cause: Cause::KeyRotation, affects_hold_invoices: false, summary, remedy }
+        });
+        current.and_then(of_level).into_iter().chain(of_nodes(replica, &nodes)).chain(rotation).collect()
     }
 
     pub(super) fn guarantee_alarms(&self) -> impl Iterator<Item = Alarm> {

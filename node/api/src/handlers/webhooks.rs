@@ -70,7 +70,7 @@ impl WebhookService for Webhooks {
             other => return Err(ApiError::Internal(format!("unexpected reply {other:?}")).into()),
         };
         tracing::info!(webhook = id, "webhook added");
-        let secret = SigningKey::with_owner(&context.keys, id, owner).to_text().to_string();
+        let secret = SigningKey::of_valid(&context.valid_keys()?, id, owner).to_text().to_string();
         Ok(Response::new(proto::AddWebhookResponse { webhook: Some(context.webhook(id)?), secret, warnings }))
     }
 
@@ -138,7 +138,7 @@ impl WebhookService for Webhooks {
         audit::describe(&request, |request| format!("webhook {}", request.id));
         let found = self.0.current(request.get_ref().id).await?;
         let secret =
-            SigningKey::with_owner(&self.0.keys, found.webhook.id, found.owner).to_text().to_string();
+            SigningKey::of_valid(&self.0.valid_keys()?, found.webhook.id, found.owner).to_text().to_string();
         Ok(Response::new(proto::GetWebhookSecretResponse { secret }))
     }
 
@@ -265,7 +265,7 @@ impl Context {
     async fn attempt(&self, found: &FoundWebhook, message: &Message) -> Result<proto::Attempt, ApiError> {
         let target = Target::parse(&found.webhook.url)
             .map_err(|error| ApiError::Precondition(format!("the webhook's URL is invalid: {error}")))?;
-        let key = SigningKey::with_owner(&self.keys, found.webhook.id, found.owner);
+        let key = SigningKey::of_valid(&self.valid_keys()?, found.webhook.id, found.owner);
         let now_s = self.wiring.clock.wall_ms() / 1_000;
         let started = Instant::now();
         let sent =

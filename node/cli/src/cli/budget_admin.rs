@@ -10,10 +10,11 @@ use muxd_replica::config::{ApiAuth, Config};
 use muxd_replica::macaroon::calls::DEFAULT_ROOT_KEY;
 use muxd_replica::macaroon::{Bakery, Standard};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 #[derive(Debug, Args)]
 pub(super) struct BudgetAdminArgs {
-    /// Path of a replica's configuration file, which locates the seed.
+    /// Path of a replica's configuration file, which locates the seed and the credential key.
     #[arg(long, env = "MUXD_CONFIG", value_name = "FILE")]
     config: PathBuf,
     /// Write the macaroon to this new file, readable only by its owner.
@@ -43,7 +44,9 @@ pub(super) fn bake(args: &BudgetAdminArgs) -> anyhow::Result<()> {
         bail!("--root-key-id: security.revoked_root_keys lists root key {id}: omit the flag");
     }
     let keys = ClusterKeys::derive(&security.seed(&config).map_err(anyhow::Error::msg)?);
-    let macaroon = Bakery::new(&keys).bake_budget_admin(id, &rand::random());
+    let keyring = config.keyring(Arc::new(keys));
+    keyring.reload()?;
+    let macaroon = Bakery::new(&keyring.newest_keys()).bake_budget_admin(id, &rand::random());
     macaroon_file::save(&args.save_to, &macaroon_file::with_expiry(macaroon, args.valid_for)?.to_bytes())?;
     super::print(&format!(
         "saved the budget admin macaroon to {}; its holder can grant budgets, and so spend the front nodes' funds\n\

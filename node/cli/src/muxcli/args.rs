@@ -15,6 +15,7 @@ use super::decommission::DecommissionCommand;
 use super::firewall::FirewallArgs;
 use super::help::GLOBAL_OPTIONS;
 use super::indexes::RaiseIndexesArgs;
+use super::keys::KeysCommand;
 use super::ledger::LedgerCommand;
 use super::macaroon::{BakeArgs, MacaroonCommand};
 use super::offer::OfferCommand;
@@ -169,6 +170,12 @@ pub enum Command {
     /// Renew the replicas' TLS certificates, or replace their keys.
     #[command(subcommand)]
     Certificates(CertificatesCommand),
+    /// Rotate the key behind all macaroons, console sessions and webhook secrets.
+    ///
+    /// These commands authenticate with the seed and the keys in the cluster directory, which also provides the defaults
+    /// for --rpc and --tls-cert. They are safe to repeat. The exit code is 1 if a member lacks the key.
+    #[command(subcommand)]
+    Keys(KeysCommand),
     /// Shut down a replica gracefully, after transferring its LND streams and leadership.
     ///
     /// Drains the replica that --config or --rpc refers to, and returns when it can be started again. The replica exits

@@ -58,7 +58,11 @@ pub(super) async fn run(
         (false, true) => RenewalMode::ClientsUpdated,
         (false, false) => RenewalMode::Extend,
     };
-    let connections = connect_all(dir, target).await?;
+    let mut target = target.clone();
+    if target.config.is_none() {
+        target.macaroon.get_or_insert_with(|| dir.join("admin.macaroon"));
+    }
+    let connections = boxed(connect_all(dir, target).await?);
     let renewal = renew_certificates(dir, mode, &connections).await.map_err(Failure::refused)?;
     output::print(&format_renewal(&renewal, as_json))?;
     let failed = renewal.replicas.values().filter(|replica| replica.is_err()).count();
@@ -74,14 +78,9 @@ pub(super) async fn run(
 }
 
 /// Connects to every address, because a replica with an expired Raft certificate cannot be reached through another.
-async fn connect_all(
-    dir: &Path,
-    target: &ConnectionArgs,
-) -> Result<Vec<Box<dyn CertificateConnection>>, Failure> {
-    let mut target = target.clone();
+pub(super) async fn connect_all(dir: &Path, mut target: ConnectionArgs) -> Result<Vec<Client>, Failure> {
     if target.config.is_none() {
         target.tls_cert.get_or_insert_with(|| dir.join("api.pem"));
-        target.macaroon.get_or_insert_with(|| dir.join("admin.macaroon"));
         if target.rpc.is_empty() {
             target.rpc = api_addresses(dir);
         }
@@ -91,17 +90,21 @@ async fn connect_all(
     if targets.is_empty() {
         targets.push(target);
     }
-    let mut connections: Vec<Box<dyn CertificateConnection>> = Vec::new();
+    let mut connections = Vec::new();
     let mut errors = Vec::new();
     let attempts = join_all(targets.into_iter().map(connect)).await;
     for attempt in attempts {
         match attempt {
-            Ok(client) => connections.push(Box::new(client)),
+            Ok(client) => connections.push(client),
             Err(Failure::Unavailable(why)) => errors.push(why),
             Err(failure) => return Err(failure),
         }
     }
     if connections.is_empty() { Err(Failure::Unavailable(errors.join("; "))) } else { Ok(connections) }
+}
+
+pub(super) fn boxed(clients: Vec<Client>) -> Vec<Box<dyn CertificateConnection>> {
+    clients.into_iter().map(|client| Box::new(client) as Box<dyn CertificateConnection>).collect()
 }
 
 /// Connects to one replica, even if its certificate has expired.

@@ -13,6 +13,7 @@ use mux_proto::mux::v1::certificate_service_client::CertificateServiceClient;
 use mux_proto::mux::v1::clock_service_client::ClockServiceClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
+use mux_proto::mux::v1::credential_key_service_client::CredentialKeyServiceClient;
 use mux_proto::mux::v1::definition_service_client::DefinitionServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
@@ -34,6 +35,7 @@ use muxd_replica::config::{ApiAuth, Config, Security};
 use muxd_replica::macaroon::{Bakery, Standard};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -228,6 +230,18 @@ impl Client {
         Ok(Some(root_key))
     }
 
+    /// Returns a client for the same connection, with an administrator's macaroon of these keys. It does not fail over.
+    pub(super) fn with_keys(&self, keys: &ClusterKeys) -> Result<Self, Failure> {
+        Ok(Self {
+            replicas: Vec::new(),
+            channel: self.channel.clone(),
+            certificate_file: self.certificate_file.clone(),
+            macaroon: Some(metadata(&under_new_root_key(&Bakery::new(keys)).1)?),
+            bakery: None,
+            timeout: self.timeout,
+        })
+    }
+
     /// Returns a budget admin macaroon if the credential is derived from the seed, and otherwise the given one.
     fn budget_admin(&self) -> Result<Option<MetadataValue<Ascii>>, Failure> {
         let Some(bakery) = &self.bakery else { return Ok(self.macaroon.clone()) };
@@ -310,6 +324,10 @@ impl Client {
 
     pub(super) fn certificates(&self) -> CertificateServiceClient<Channel> {
         CertificateServiceClient::new(self.channel.clone())
+    }
+
+    pub(super) fn credential_key(&self) -> CredentialKeyServiceClient<Channel> {
+        CredentialKeyServiceClient::new(self.channel.clone())
     }
 
     pub(super) fn books(&self) -> BooksServiceClient<Channel> {
@@ -504,12 +522,12 @@ fn local_address(config: &Config) -> String {
     if listen.ip().is_unspecified() { format!("127.0.0.1:{}", listen.port()) } else { listen.to_string() }
 }
 
-/// Derives an operator's credential from the seed.
+/// Derives an operator's credential from the seed and the replica's newest credential key.
 fn derived(config: &Config, security: &Security) -> Result<(MetadataValue<Ascii>, Bakery), Failure> {
     let seed = security
         .seed(config)
         .map_err(|error| Failure::Usage(format!("{error}; alternatively, pass --macaroon")))?;
-    let keys = ClusterKeys::derive(&seed);
+    let keys = config.keyring(Arc::new(ClusterKeys::derive(&seed))).newest_keys();
     let bakery = Bakery::new(&keys);
     let macaroon = if security.admin_token {
         AdminToken::derive(&keys).to_file_bytes()

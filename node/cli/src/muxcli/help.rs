@@ -11,7 +11,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Receive payments", &["invoice", "offer", "address", "lnurl", "webhook"]),
     ("Send payments", &["pay", "payment", "budget"]),
     ("Account for payments", &["ledger", "books", "htlc"]),
-    ("Grant access", &["app", "bakemacaroon", "macaroon"]),
+    ("Grant access", &["app", "bakemacaroon", "macaroon", "keys"]),
     ("Manage front nodes", &["front-node", "hints", "firewall"]),
     ("Manage the cluster", &["settings", "member", "certificates", "drain", "transfer-leader", "cluster"]),
     ("Back up and restore", &["backup", "restore"]),

@@ -62,9 +62,23 @@ impl ClusterKeys {
             webhooks: sub_key(&hkdf, b"webhook signatures"),
             offers: sub_key(&hkdf, b"offers"),
             journal: JournalKey(sub_key(&hkdf, b"receipt journal")),
-            definition: DefinitionKey(sub_key(&hkdf, b"cluster definition")),
+            definition: DefinitionKey(sub_key(&hkdf, b"cluster definition"), None),
             fingerprint: Fingerprint(fingerprint),
         }
+    }
+
+    /// Returns the keys under a rotated credential key. `self` must come from [`Self::derive`].
+    ///
+    /// The keys of macaroons, webhooks and the definition then need both secrets, so a replica that gets its seed from a
+    /// command still has no credential on its disk. All other keys stay.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_credential_key(&self, secret: &[u8; 32]) -> Self {
+        let mut keys = self.clone();
+        for key in [&mut keys.macaroon_root, &mut keys.webhooks, &mut keys.definition.0] {
+            *key = Zeroizing::new(hmac(secret, &[key.as_slice()]));
+        }
+        keys
     }
 
     /// Returns the virtual node's private key, which signs invoices and decrypts onions.
@@ -228,6 +242,23 @@ mod tests {
             "89bcd68efdf66e0fa1d9063dc47be55b8778dc49ab3b9ca1d5ca90e1e57ba0a3"
         );
         assert_eq!(keys.virtual_scid(&NodePubkey([2; 33]), 0, &|_| false), 9_644_659_715_784_336_633);
+    }
+
+    #[test]
+    fn a_credential_key_changes_the_keys_of_credentials_and_no_others() {
+        let (plain, rotated) = (keys(1), keys(1).with_credential_key(&[7; 32]));
+        // Issued macaroons depend on this value, which an independent implementation computed.
+        assert_eq!(
+            hex::encode(rotated.macaroon_root()),
+            "df7ce4c26269c56de1a9c6944232e48648107fefdfb5b4c056d3ae43deac0aaf"
+        );
+        assert_ne!(rotated.macaroon_root(), keys(2).with_credential_key(&[7; 32]).macaroon_root());
+        assert_ne!(*rotated.webhook_key(1), *plain.webhook_key(1));
+        assert_ne!(*rotated.definition.0, *plain.definition.0);
+        let kept = |keys: &ClusterKeys| {
+            (keys.node_pubkey(), *keys.offers, *keys.scid, keys.journal.fingerprint(), keys.fingerprint)
+        };
+        assert_eq!(kept(&rotated), kept(&plain));
     }
 
     #[test]

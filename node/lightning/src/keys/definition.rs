@@ -9,7 +9,11 @@ use zeroize::Zeroizing;
 /// The key of the records that only the budget admin may write.
 #[derive(Clone, derive_more::Debug)]
 #[debug("DefinitionKey")]
-pub struct DefinitionKey(pub(super) Zeroizing<[u8; 32]>);
+pub struct DefinitionKey(
+    pub(super) Zeroizing<[u8; 32]>,
+    /// A second key whose MACs are valid.
+    pub(super) Option<Box<DefinitionKey>>,
+);
 
 impl DefinitionKey {
     /// Signs the networks that webhooks may reach.
@@ -24,10 +28,17 @@ impl DefinitionKey {
         Signed { mac: self.mac(Subject::Join(node, &terms)), value: terms }
     }
 
-    /// Returns whether this key made the MAC.
+    /// Returns a key that signs like this one, and also accepts the MACs of `other`.
+    #[must_use]
+    pub fn also_accepting(&self, other: Option<&Self>) -> Self {
+        Self(self.0.clone(), other.cloned().map(Box::new))
+    }
+
+    /// Returns whether this key made the MAC, or the other one that it accepts.
     #[must_use]
     pub fn verifies(&self, subject: Subject<'_>, mac: &Mac) -> bool {
-        self.mac(subject).as_slice().ct_eq(mac.as_slice()).into()
+        bool::from(self.mac(subject).as_slice().ct_eq(mac.as_slice()))
+            || self.1.as_ref().is_some_and(|other| other.verifies(subject, mac))
     }
 
     fn mac(&self, subject: Subject<'_>) -> Mac {

@@ -11,6 +11,7 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::network::ServerTls;
 use mux_raft::text_file::read_pem;
+use muxd_lightning::keys::OneTimeKey;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use rcgen::{KeyPair, PublicKeyData as _};
@@ -26,7 +27,7 @@ pub struct Listeners {
     pub raft: ServerTls,
     /// The TLS configuration of the API listener.
     pub api: ServerTls,
-    /// Loads the files of [`CertificateStore::in_use`] if they have changed.
+    /// Loads the files of [`CertificateStore::in_use`], and the credential keys, if they have changed.
     pub reload: Box<dyn Fn() + Send + Sync>,
     /// Closes the inbound Raft connections.
     pub close_raft_connections: Box<dyn Fn() + Send + Sync>,
@@ -41,8 +42,8 @@ pub struct CertificateInstaller {
 
 #[derive(Default)]
 struct Exchange {
-    /// The challenge of the last report, and its new Raft and API keys.
-    open: Option<(Bytes, KeyPair, KeyPair)>,
+    /// The challenge of the last report, its new Raft and API keys, and its one-time key.
+    open: Option<(Bytes, KeyPair, KeyPair, OneTimeKey)>,
     last_order: Bytes,
 }
 
@@ -67,6 +68,7 @@ impl CertificateInstaller {
             [raft_cert, raft_ca, api_cert, client_ca].map(|pem| to_pem(&Certificate::all_in(&pem)));
         let challenge = Bytes::copy_from_slice(&rand::random::<[u8; 16]>());
         let (raft_key, api_key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let one_time_key = OneTimeKey::generate();
         let report = CertificateReport {
             raft_ca,
             raft_cert,
@@ -76,9 +78,10 @@ impl CertificateInstaller {
             new_raft_key: raft_key.subject_public_key_info().into(),
             new_api_key: api_key.subject_public_key_info().into(),
             last_order: exchange.last_order.clone(),
+            one_time_key: Bytes::copy_from_slice(&one_time_key.public()),
             ..report
         };
-        exchange.open = Some((challenge, raft_key, api_key));
+        exchange.open = Some((challenge, raft_key, api_key, one_time_key));
         let (report, path) = (report.encode_to_vec(), self.store.in_use().raft_key);
         let unusable = || format!("cannot sign with {}", path.display());
         let key = Zeroizing::new(read_pem(&path).with_context(unusable)?);
@@ -95,8 +98,17 @@ impl CertificateInstaller {
         ensure!(self.is_from_ca(request), "the order is not signed by the replica's Raft CA");
         let order = CertificateOrder::decode(request.order.clone())?;
         let open = exchange.open.take_if(|open| open.0 == order.challenge);
-        let (challenge, raft_key, api_key) =
+        let (challenge, raft_key, api_key, one_time_key) =
             open.context("the order does not answer the replica's last report: repeat the command")?;
+        if !order.credential_keys.is_empty() {
+            let content =
+                one_time_key.open(&order.credential_keys).context("cannot decrypt the credential keys")?;
+            self.store.put_credential_keys(&content)?;
+            (self.listeners.reload)();
+            tracing::info!("stored the credential keys from the Raft CA");
+            exchange.last_order = challenge;
+            return Ok(());
+        }
         if !order.raft_ca.is_empty() {
             self.store.put(Slot::RaftCa, &order.raft_ca)?;
         }

@@ -4,7 +4,9 @@
 //! the operator changes that file. A stored key is named after its public key, and is written before its certificate. Each
 //! change therefore takes effect with a single rename. Everything here blocks.
 
-use super::x509::{Certificate, to_pem};
+use super::PREDECESSORS_MAX;
+use super::x509::{Certificate, FIRST_RAFT_CA_SUFFIX, RAFT_CA_PREFIX, to_pem};
+use crate::credentials::KEY_FILE;
 use anyhow::{Context as _, ensure};
 use rcgen::{KeyPair, PublicKeyData as _};
 use sha2::{Digest as _, Sha256};
@@ -97,6 +99,26 @@ impl CertificateStore {
         files
     }
 
+    /// Returns the contents of `security.client_ca`, with the Raft CAs in use in place of those that they have replaced.
+    #[must_use]
+    pub fn client_ca(&self, configured: Vec<u8>) -> Vec<u8> {
+        let files = self.in_use();
+        let (trusted, mut links) =
+            (Certificate::all_in_file(&files.raft_ca), Certificate::all_in_file(&files.raft_cert));
+        links.retain(|link| link.is_ca && link.name.starts_with(RAFT_CA_PREFIX));
+        let is_replaced = |ca: &Certificate| {
+            // A full chain may no longer reach back to the CA.
+            let is_named_alike =
+                ca.name.starts_with(RAFT_CA_PREFIX) || ca.name.ends_with(FIRST_RAFT_CA_SUFFIX);
+            let is_earlier = links.iter().any(|link| link.is_issued_by(ca))
+                || (links.len() >= PREDECESSORS_MAX && is_named_alike);
+            is_earlier && !trusted.contains(ca)
+        };
+        let (replaced, kept): (Vec<_>, Vec<_>) =
+            Certificate::all_in(&configured).into_iter().partition(is_replaced);
+        if replaced.is_empty() { configured } else { (to_pem(&kept) + &to_pem(&trusted)).into_bytes() }
+    }
+
     /// Reads a file that the configuration names, or what replaces it. One file can have a certificate and its key.
     pub(crate) fn read(&self, configured: &Path) -> io::Result<Vec<u8>> {
         let in_use = self.in_use();
@@ -129,6 +151,11 @@ impl CertificateStore {
         let unusable =
             || format!("{} has no certificate: correct the file", self.configured.of(slot).display());
         self.write(&self.path_of(slot).with_context(unusable)?, pem)
+    }
+
+    /// Stores the credential keys durably.
+    pub(super) fn put_credential_keys(&self, content: &[u8]) -> anyhow::Result<()> {
+        replace_bytes(&self.data_dir.join(KEY_FILE), content, SECRET_MODE)
     }
 
     /// Deletes the stored files that no longer apply.
@@ -175,6 +202,11 @@ fn fingerprint(bytes: &[u8]) -> String {
 
 /// Writes a file durably and atomically. An existing file keeps its owner and mode, and a new one gets `mode`.
 pub(crate) fn replace_file(path: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
+    replace_bytes(path, content.as_bytes(), mode)
+}
+
+/// Like [`replace_file`], for binary content.
+pub(crate) fn replace_bytes(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     let write = || -> io::Result<()> {
         let new = path.with_extension("new");
         // A crash can have left one behind.
@@ -185,7 +217,7 @@ pub(crate) fn replace_file(path: &Path, content: &str, mode: u32) -> anyhow::Res
             let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
             file.set_permissions(old.permissions())?;
         }
-        file.write_all(content.as_bytes())?;
+        file.write_all(content)?;
         file.sync_all()?;
         fs::rename(&new, path)?;
         File::open(path.with_file_name("."))?.sync_all()

@@ -14,6 +14,10 @@ use x509_parser::x509::X509Name;
 /// The beginning of the common name of every API CA that this program creates.
 pub(crate) const API_CA_PREFIX: &str = "muxd API CA ";
 
+/// The end of the common name of a cluster's first Raft CA, and the beginning of those of its successors.
+pub(crate) const FIRST_RAFT_CA_SUFFIX: &str = " replicas";
+pub(crate) const RAFT_CA_PREFIX: &str = "muxd Raft CA ";
+
 /// The number of bytes in a PEM line of 64 characters.
 const PEM_LINE_BYTES: usize = 48;
 

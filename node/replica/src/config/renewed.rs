@@ -1,9 +1,22 @@
-//! Connects a configuration to the certificates that `muxcli certificates renew` has installed.
+//! Connects a configuration to the certificates and keys that `muxcli certificates renew` and `muxcli keys` have installed.
 
 use super::sections::Config;
 use crate::certificates::{CertificateStore, TlsFiles};
+use crate::credentials::{KEY_FILE, Keyring};
+use muxd_lightning::keys::ClusterKeys;
+use std::sync::Arc;
 
 impl Config {
+    /// Reads the credential keys next to the seed file and in the data directory. Blocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keyring(&self, seed: Arc<ClusterKeys>) -> Arc<Keyring> {
+        Keyring::open(
+            seed,
+            vec![self.cluster.seed_file.with_file_name(KEY_FILE), self.raft.data_dir.join(KEY_FILE)],
+        )
+    }
+
     /// Returns the configured TLS files with their replacements in the data directory.
     #[doc(hidden)]
     #[must_use]

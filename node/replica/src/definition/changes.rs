@@ -37,7 +37,7 @@ impl Definition {
     pub fn join(&self, state: &State, request: JoinRequest) -> Result<Join, NeedsBudgetAdmin> {
         let node = request.node;
         let configured = self.local.configured(state, &node);
-        let former = verified_terms(&self.key, state, &node);
+        let former = verified_terms(&self.key(state), state, &node);
         let is_same =
             state.front_node_access(&node).is_some_and(|now| now.endpoints == request.access.endpoints);
         let kept = former.filter(|_| is_same).and_then(|terms| terms.replaced_certificates.clone());
@@ -80,7 +80,7 @@ impl Definition {
     ) -> Join {
         let JoinRequest { node, alias, policy, access, paying_marker, is_budget_admin } = request;
         let file = Some(file_fingerprint(&node, &alias, &access, paying_marker.as_deref()));
-        let former = verified_terms(&self.key, state, &node).and_then(|terms| terms.paying.clone());
+        let former = verified_terms(&self.key(state), state, &node).and_then(|terms| terms.paying.clone());
         let paying = match paying_marker {
             Some(marker) => {
                 // A renewal does not undo `front-node sending off`, nor outlast a right that only the configuration gave.
@@ -92,7 +92,7 @@ impl Definition {
             None => former.or_else(|| (is_file_paying && is_budget_admin).then(PayingTerms::default)),
         };
         let terms = JoinTerms { access: reference::name(&node, &access), replaced_certificates, paying };
-        let (terms, replaces) = (self.key.sign_terms(&node, terms), state.definition().mac_of(&node));
+        let (terms, replaces) = (self.key(state).sign_terms(&node, terms), state.definition().mac_of(&node));
         Join { node, alias, policy, access, terms, replaces, file, is_initial: false }
     }
 
@@ -107,25 +107,29 @@ impl Definition {
 
     /// Gives or withdraws the right to pay. Returns `None` if no join brought a paying macaroon.
     pub fn set_sending(&self, state: &State, node: NodePubkey, is_on: bool) -> Option<DefinitionCommand> {
-        let former = verified_terms(&self.key, state, &node)?;
+        let former = verified_terms(&self.key(state), state, &node)?;
         let paying = PayingTerms { macaroon: Some(former.paying.as_ref()?.macaroon.clone()?), is_on };
-        let terms = self.key.sign_terms(&node, JoinTerms { paying: Some(paying), ..former.clone() });
+        let terms = self.key(state).sign_terms(&node, JoinTerms { paying: Some(paying), ..former.clone() });
         Some(DefinitionCommand::SetTerms { node, terms, replaces: state.definition().mac_of(&node)? })
     }
 
     pub fn set_webhook_networks(&self, state: &State, networks: &[Network]) -> DefinitionCommand {
-        networks_command(&self.key, state, networks.iter().map(ToString::to_string).collect())
+        networks_command(&self.key(state), state, networks.iter().map(ToString::to_string).collect())
     }
 
-    /// Returns the commands that sign every valid record with another key.
+    /// Returns the commands that sign every valid record with `key`, unless that has signed it already.
     pub fn sign_again(&self, state: &State, key: &DefinitionKey) -> Vec<DefinitionCommand> {
         let joins = state.definition().joins.iter().filter_map(|(node, signed)| {
-            let terms = key.sign_terms(node, verified_terms(&self.key, state, node)?.clone());
-            Some(DefinitionCommand::SetTerms { node: *node, terms, replaces: signed.mac })
+            let terms = key.sign_terms(node, verified_terms(&self.key(state), state, node)?.clone());
+            (terms != *signed).then_some(DefinitionCommand::SetTerms {
+                node: *node,
+                terms,
+                replaces: signed.mac,
+            })
         });
         let networks =
-            verified_networks(&self.key, state).map(|all| networks_command(key, state, all.clone()));
-        joins.chain(networks).collect()
+            verified_networks(&self.key(state), state).filter(|_| verified_networks(key, state).is_none());
+        joins.chain(networks.map(|all| networks_command(key, state, all.clone()))).collect()
     }
 }
 

@@ -19,6 +19,10 @@ pub struct Fingerprints {
 impl Definition {
     pub fn fingerprints(&self, state: &State) -> Fingerprints {
         let effective = self.refresh(state);
+        // The missing key has its own alarm.
+        if !self.has_key_of(state) {
+            return Fingerprints { log: of_log(state), values: BTreeMap::new() };
+        }
         let networks: BTreeSet<String> = effective.webhook_networks.iter().map(ToString::to_string).collect();
         let nodes: Vec<String> = effective.fronts.keys().map(ToString::to_string).collect();
         let mut zones = zones(&self.local.zones, state);

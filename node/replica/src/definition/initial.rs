@@ -26,7 +26,9 @@ impl Definition {
         let id = consensus.status().borrow().id;
         let pending = || consensus.state().read(|state| self.initial_commands(state, id));
         while !pending().is_empty() {
-            let is_possible = consensus.state().read(State::feature_level) >= level::DEFINITION;
+            let is_possible = consensus
+                .state()
+                .read(|state| state.feature_level() >= level::DEFINITION && self.key_number(state).is_some());
             let mut pause = POLL_INTERVAL;
             if is_possible && consensus.read_barrier().await.is_ok() {
                 for command in pending() {

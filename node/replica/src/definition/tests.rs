@@ -203,6 +203,35 @@ fn signing_again_makes_every_record_valid_under_the_new_key_only() {
 }
 
 #[test]
+fn records_stay_valid_through_a_rotation_and_the_old_key_then_forges_none() {
+    use crate::credentials::{KEY_FILE, KeyFile};
+    let replica = Replica::new(LocalDefinition::default());
+    replica.join(request("a:1", "A", true, true)).unwrap();
+    let (before, dir) = (replica.effective(), tempfile::tempdir().unwrap());
+    let seed = Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([1; 32])));
+    let (file, path) = (KeyFile::after(None, &mut rand::rng()), dir.path().join(KEY_FILE));
+    let keyring = Keyring::open(Arc::clone(&seed), vec![path.clone()]);
+    let rotating = Definition::with_keyring(LocalDefinition::default(), Arc::clone(&keyring));
+    let effective = || replica.read(|_, state| rotating.refresh(state));
+
+    replica.run(DefinitionCommand::SetCredentialKey(file.phase()));
+    assert!(effective().paying.is_empty() && effective().rejected.is_empty(), "the key is missing");
+    assert_eq!(effective().fronts, before.fronts, "the links keep running");
+    assert!(replica.read(|_, state| rotating.fingerprints(state)).values.is_empty());
+    std::fs::write(&path, file.to_text(&seed).as_bytes()).unwrap();
+    keyring.reload().unwrap();
+    assert_eq!(effective(), before);
+
+    let pending = || replica.read(|_, state| rotating.sign_again(state, file.keys(&seed).definition()));
+    pending().into_iter().for_each(|command| replica.run(command));
+    assert!(pending().is_empty());
+    replica.run(DefinitionCommand::SetCredentialKey(file.finished().phase()));
+    assert_eq!(effective(), before);
+    replica.run(replica.read(|old, state| old.set_webhook_networks(state, &["::1".parse().unwrap()])));
+    assert_eq!(effective().rejected, ["webhooks.allow"]);
+}
+
+#[test]
 fn a_join_replaces_a_configured_certificate_until_the_file_changes_but_never_the_address() {
     let (dir, old, new) = (tempfile::tempdir().unwrap(), certificate(), certificate());
     let replica = Replica::new(with_alice(dir.path(), &old, false, false));

@@ -7,6 +7,7 @@ use super::pki::{API_CA_KEY, CertificateAuthority, covers, self_signed_api_certi
 use super::ports::{FixedPorts, Machine, UsedPorts};
 use super::{InitError, ReplicaFiles, ReplicaPlan, file_error, render};
 use crate::config::Config;
+use crate::credentials::KEY_FILE;
 use mux_raft::text_file;
 use muxd_front_node::join::JoinFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +120,9 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     write_new(&own, "api.pem", api.0.as_bytes(), FileVisibility::Public)?;
     write_new(&own, "api.key", api.1.as_bytes(), FileVisibility::Secret)?;
     write_new(&own, "admin.macaroon", &macaroon, FileVisibility::Secret)?;
+    if dir.join(KEY_FILE).exists() {
+        write_new(&own, KEY_FILE, read(&dir.join(KEY_FILE))?.as_bytes(), FileVisibility::Secret)?;
+    }
     for file in front_node_files(&table) {
         let from = base.join(&file);
         let content = std::fs::read(&from).map_err(file_error(&from))?;

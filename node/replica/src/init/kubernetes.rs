@@ -2,6 +2,7 @@
 
 use super::contents::contents;
 use super::{ClusterPlan, InitError, RecoveryFile, RestoredChanges, file_error};
+use crate::credentials::KEY_FILE;
 use crate::founding_order::FILE as ORDER_FILE;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -45,9 +46,9 @@ pub fn secret_of(dir: &Path, name: &SecretName) -> Result<Zeroizing<String>, Ini
     for name in ["seed", "admin.macaroon", "ca.pem", "replica-1/api.pem", "replica-1/api.key"] {
         take(name.to_owned())?;
     }
-    // Clusters created by older versions have no bootstrap marker.
-    if dir.join(ORDER_FILE).exists() {
-        take(ORDER_FILE.to_owned())?;
+    // Clusters created by older versions have no bootstrap marker, and only a rotation creates credential keys.
+    for name in [ORDER_FILE, KEY_FILE].into_iter().filter(|name| dir.join(name).exists()) {
+        take(name.to_owned())?;
     }
     for entry in std::fs::read_dir(dir).map_err(file_error(dir))? {
         let entry = entry.map_err(file_error(dir))?.file_name();
@@ -100,7 +101,9 @@ fn manifest(files: FileContentsByPath, name: &SecretName) -> Result<Zeroizing<St
 /// must not contain `ca.key`.
 fn key(file: &str) -> Option<String> {
     match file.split_once('/') {
-        None => ["seed", "admin.macaroon", "ca.pem", ORDER_FILE].contains(&file).then(|| file.to_owned()),
+        None => ["seed", "admin.macaroon", "ca.pem", ORDER_FILE, KEY_FILE]
+            .contains(&file)
+            .then(|| file.to_owned()),
         Some(("replica-1", api @ ("api.pem" | "api.key"))) => Some(api.to_owned()),
         Some((replica, "raft.pem")) => Some(format!("{replica}.pem")),
         Some((replica, "raft.key")) => Some(format!("{replica}.key")),

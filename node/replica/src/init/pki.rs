@@ -5,7 +5,9 @@
 //! peers and proxies that still trust an earlier CA accept it. rustls applies no path length limit to a trusted CA.
 
 use super::InitError;
-use crate::certificates::{API_CA_PREFIX, Certificate, PREDECESSORS_MAX, to_pem};
+use crate::certificates::{
+    API_CA_PREFIX, Certificate, FIRST_RAFT_CA_SUFFIX, PREDECESSORS_MAX, RAFT_CA_PREFIX, to_pem,
+};
 use mux_raft::replica::TlsPaths;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -49,7 +51,7 @@ impl CertificateAuthority {
     /// Creates the first Raft CA of a cluster.
     pub(super) fn new(cluster: &str) -> Result<Self, InitError> {
         let key = KeyPair::generate()?;
-        let cert = authority_params(&format!("{cluster} replicas"))?.self_signed(&key)?.pem();
+        let cert = authority_params(&format!("{cluster}{FIRST_RAFT_CA_SUFFIX}"))?.self_signed(&key)?.pem();
         Self::load(&cert, &Zeroizing::new(key.serialize_pem()))
     }
 
@@ -62,7 +64,7 @@ impl CertificateAuthority {
 
     /// Creates the next Raft CA. Its CA file also lists the CAs of this one's.
     pub(super) fn successor(&self) -> Result<Self, InitError> {
-        let (key, mut params) = (KeyPair::generate()?, authority_params(&unique_name("muxd Raft CA "))?);
+        let (key, mut params) = (KeyPair::generate()?, authority_params(&unique_name(RAFT_CA_PREFIX))?);
         let cert = params.self_signed(&key)?.pem();
         // The cross-certificates of later CAs come below this one.
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -108,6 +110,11 @@ impl CertificateAuthority {
     /// Returns whether this CA expires within the validity of a new Raft certificate.
     pub(super) fn expires_soon(&self) -> bool {
         self.expiry() < SystemTime::now() + DAY * LEAF_DAYS
+    }
+
+    /// Returns whether this CA has replaced another in the last `days` days.
+    pub(super) fn is_successor_within(&self, days: u32) -> bool {
+        !self.chain.is_empty() && self.expiry() + DAY * days > SystemTime::now() + DAY * AUTHORITY_DAYS
     }
 
     fn expiry(&self) -> SystemTime {

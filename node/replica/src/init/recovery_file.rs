@@ -1,21 +1,25 @@
 //! The recovery file: everything but the data that a restore needs to create a cluster's files again.
 //!
-//! It is a TOML document with the seed, the CAs' keys, and each replica's configuration with the files that it names.
+//! It is a TOML document with the seed, the credential keys, the CAs' keys, and each replica's configuration with the
+//! files that it names.
 
 use super::files::{FileVisibility, write_new};
 use super::{InitError, file_error, pki};
+use crate::certificates::{SECRET_MODE, replace_file};
 use crate::config::{Config, first_id};
+use crate::credentials::{KEY_FILE, KeyFile};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use mux_raft::text_file;
 use mux_raft::types::ReplicaId;
 use muxd_common::input::address::listener;
-use muxd_lightning::keys::ClusterSeed;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
@@ -33,14 +37,16 @@ const BYTES_MAX: u64 = 16 << 20;
 const FILE_KEYS: [&str; 5] = ["tls_ca", "tls_cert", "tls_key", "macaroon", "client_ca"];
 
 /// The names in a replica's directory that a restore writes by itself.
-const RESERVED_NAMES: [&str; 5] =
-    ["muxd.toml", "seed", "data", "admin.macaroon", crate::founding_order::FILE];
+const RESERVED_NAMES: [&str; 6] =
+    ["muxd.toml", "seed", "data", "admin.macaroon", crate::founding_order::FILE, KEY_FILE];
 
 /// The contents of a recovery file. It has no `Debug`, because everything in it is secret.
 #[derive(Serialize, Deserialize)]
 pub struct RecoveryFile {
     version: u32,
     pub(super) seed: String,
+    /// The text of [`KEY_FILE`], after a rotation.
+    credential_keys: Option<String>,
     pub(super) ca_key: Option<String>,
     pub(super) api_ca_key: Option<String>,
     /// The Raft address of each member. One without a configuration of its own gets a copy of the first.
@@ -90,6 +96,7 @@ impl RecoveryFile {
         let mut file = Self {
             version: VERSION,
             seed: seed.to_file_text().trim().to_owned(),
+            credential_keys: newest_credential_keys(dir, &configs, &seed).map_err(plan_error)?,
             ca_key: dir.and_then(|dir| std::fs::read_to_string(dir.join("ca.key")).ok()),
             api_ca_key: dir.and_then(|dir| std::fs::read_to_string(dir.join(pki::API_CA_KEY)).ok()),
             members: first.initial_members().map(|(id, address)| (id.to_string(), address)).collect(),
@@ -156,9 +163,44 @@ impl RecoveryFile {
     /// # Errors
     /// The file exists, or cannot be written.
     pub fn write_new(&self, path: &Path) -> Result<(), InitError> {
-        let text = toml::to_string(self).map_err(|error| InitError::Plan(error.to_string()))?;
-        let text = Zeroizing::new([HEADING, &Zeroizing::new(text)].concat());
+        let text = self.to_text()?;
         write_new(Path::new(""), &path.to_string_lossy(), text.as_bytes(), FileVisibility::Secret).map(drop)
+    }
+
+    fn to_text(&self) -> Result<Zeroizing<String>, InitError> {
+        let text = toml::to_string(self).map_err(|error| InitError::Plan(error.to_string()))?;
+        Ok(Zeroizing::new([HEADING, &Zeroizing::new(text)].concat()))
+    }
+
+    /// Writes the recovery file of a cluster directory again, and returns what is left for the operator to do.
+    pub(super) fn update_in(dir: &Path) -> Vec<String> {
+        let path = dir.join(RECOVERY_FILE);
+        let write = || -> anyhow::Result<Vec<String>> {
+            let (file, warnings) = Self::collect(Some(dir), &[])?;
+            replace_file(&path, &file.to_text()?, SECRET_MODE)?;
+            Ok(warnings)
+        };
+        match write() {
+            Ok(warnings) => {
+                let step = format!(
+                    "Replace your offline recovery file with {}, because a restore needs the new keys. If the \
+                     configurations in that directory are outdated, run `muxd recovery-file` with --config instead.",
+                    path.display()
+                );
+                [vec![step], warnings].concat()
+            }
+            Err(error) => vec![format!(
+                "The recovery file is outdated, and a restore needs the new keys. Keep an offline copy of {} until \
+                 `muxd recovery-file` succeeds: {error:#}",
+                dir.display()
+            )],
+        }
+    }
+
+    /// Returns the credential keys, unless the cluster has never rotated them.
+    pub(super) fn credential_keys(&self, seed: &ClusterKeys) -> Result<Option<KeyFile>, InitError> {
+        let parsed = self.credential_keys.as_ref().map(|text| KeyFile::parse(text.as_bytes(), seed));
+        parsed.transpose().map_err(plan_error)
     }
 
     /// Returns the cluster's seed.
@@ -239,6 +281,30 @@ impl StoredReplica {
     pub(super) fn file_at(&self, section: &str, key: &str) -> Option<Zeroizing<Vec<u8>>> {
         self.file(self.text(section, key)?)
     }
+}
+
+/// Returns the text of the key file that has come furthest, in the cluster directory or at a replica.
+fn newest_credential_keys(
+    dir: Option<&Path>,
+    configs: &[PathBuf],
+    seed: &ClusterSeed,
+) -> anyhow::Result<Option<String>> {
+    let seed = Arc::new(ClusterKeys::derive(seed));
+    let mut files: Vec<KeyFile> = Vec::new();
+    for config in configs.iter().filter_map(|path| Config::parse(path, &[]).ok()) {
+        let keyring = config.keyring(Arc::clone(&seed));
+        keyring.reload()?;
+        files.extend(keyring.newest_file());
+    }
+    if let Some(dir) = dir {
+        files.extend(KeyFile::read(&dir.join(KEY_FILE), &seed)?);
+    }
+    let newest = files.into_iter().max_by_key(|file| file.phase().rank());
+    Ok(newest.map(|file| file.to_text(&seed).to_string()))
+}
+
+fn plan_error(error: anyhow::Error) -> InitError {
+    InitError::Plan(format!("{error:#}"))
 }
 
 /// Stores a file under its own name, or a similar one if that is taken, and returns the name.

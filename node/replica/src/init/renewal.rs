@@ -12,7 +12,7 @@
 mod directory;
 mod members;
 
-use super::recovery_file::configs_in;
+use super::recovery_file::{RecoveryFile, configs_in};
 use crate::certificates::Certificate;
 use crate::config::Config;
 use anyhow::ensure;
@@ -22,6 +22,9 @@ use mux_proto::mux::v1::{GetCertificatesRequest, GetCertificatesResponse, Instal
 use mux_raft::types::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+
+/// How recent a replacement of the TLS keys must be to count as the first step of a rotation.
+const REPLACED_DAYS_MAX: u32 = 30;
 
 /// A connection to the API of one replica.
 #[async_trait::async_trait]
@@ -133,8 +136,8 @@ pub async fn renew_certificates(
         next_steps.push(if members.failures().is_empty() {
             directory.retire_old_ca()?;
             format!(
-                "The replicas now refuse the old Raft keys. A proxy with lnd.client_ca accepts them until you replace \
-                 that file with {} and restart the proxy.",
+                "The replicas now refuse the old Raft keys, and the old CA's client certificates. A proxy with \
+                 lnd.client_ca or cln.client_ca accepts them until you replace that file with {} and restart the proxy.",
                 dir.join("ca.pem").display()
             )
         } else {
@@ -143,6 +146,43 @@ pub async fn renew_certificates(
     }
     next_steps.extend(remaining_steps(&directory, &members));
     Ok(Renewal { replicas: members.results(&directory), next_steps })
+}
+
+/// Checks that all TLS keys were replaced recently, so that new credentials pass under no key that was copied before.
+///
+/// # Errors
+/// They were not, or that cannot be determined.
+pub async fn require_replaced_keys(
+    dir: &Path,
+    connections: &[Box<dyn CertificateConnection>],
+) -> anyhow::Result<()> {
+    let directory = ClusterDirectory::open(dir)?;
+    let members = Members::discover(connections, &directory).await?;
+    ensure!(
+        directory.has_replaced_keys_within(REPLACED_DAYS_MAX) && !directory.is_replacing(),
+        "the TLS keys have not been replaced in the last {REPLACED_DAYS_MAX} days: first run `muxcli certificates renew \
+         --replace-keys`"
+    );
+    ensure!(
+        !directory.has_issuer(&members.api_certificates(), ApiIssuer::Former),
+        "the API still has its old key: give api.pem to every client, and run `muxcli certificates renew --clients-updated`"
+    );
+    Ok(())
+}
+
+/// Has every member store the credential keys in `dir`, and returns why some have not.
+///
+/// # Errors
+/// The directory is unusable, or no replica sends a valid report.
+pub async fn deliver_credential_keys(
+    dir: &Path,
+    connections: &[Box<dyn CertificateConnection>],
+) -> anyhow::Result<Vec<String>> {
+    let mut directory = ClusterDirectory::open(dir)?;
+    let mut members = Members::discover(connections, &directory).await?;
+    members.require_agreement()?;
+    members.order(&mut directory, Step::StoreCredentialKeys).await;
+    Ok(members.failures())
 }
 
 /// Returns what the operator must do for the API's clients.
@@ -194,7 +234,7 @@ fn remaining_steps(directory: &ClusterDirectory, members: &Members<'_>) -> Vec<S
                  issuer must renew them. If the certificate is self-signed, append it to api.pem and repeat the command."
             ));
         }
-        if directory.has_old_raft_ca(&report.message.client_ca) {
+        if !directory.is_replacing() && directory.has_old_raft_ca(&report.message.client_ca) {
             steps.push(format!(
                 "The API of replica {id} accepts the old Raft keys as client certificates. Replace the old CA in \
                  security.client_ca with the one in ca.pem, and restart the replica."
@@ -205,9 +245,10 @@ fn remaining_steps(directory: &ClusterDirectory, members: &Members<'_>) -> Vec<S
         steps.push("A CA expires within five years: replace it with --replace-keys.".to_owned());
     }
     steps.push(format!(
-        "A restore, and a replica that loses its data directory, need the new files in {dir}. Run `muxd recovery-file`, \
-         and on Kubernetes replace the Secret with the output of `muxd kubernetes-secret`."
+        "A replica that loses its data directory needs the new files in {dir}. On Kubernetes, replace the Secret with the \
+         output of `muxd kubernetes-secret`."
     ));
+    steps.extend(RecoveryFile::update_in(&directory.path));
     steps
 }
 

@@ -10,6 +10,7 @@ use super::pki::{API_CA_CERT, API_CA_KEY, CertificateAuthority, covers};
 use super::plan::host;
 use super::recovery_file::{RECOVERY_FILE, RecoveryFile, StoredReplica, add_file, visit_paths};
 use crate::certificates::{Certificate, to_pem};
+use crate::credentials::KEY_FILE;
 use crate::founding_order::{FILE as ORDER_FILE, new_order};
 use muxd_common::input::address::Address;
 use muxd_front_node::join::JoinFile;
@@ -77,7 +78,7 @@ impl RecoveryFile {
         let (members, seed, template) = (self.addresses(changes)?, self.seed()?, &self.replicas[0]);
         let name = new_name(template.text("cluster", "name").unwrap_or("mux"));
         let authority = self.authority(&name, &members, warnings)?;
-        let mut files = client_files(&ClusterKeys::derive(&seed));
+        let mut files = self.credential_files(&ClusterKeys::derive(&seed), &members)?;
         let admin = files[0].content.clone();
         let mut add = |name: String, content: &[u8], secrecy| {
             files.push(NewFile { name, content: Zeroizing::new(content.to_vec()), secrecy })
@@ -132,6 +133,21 @@ impl RecoveryFile {
                 format!("# Written by `muxd restore`.\n{}", replica.config).as_bytes(),
                 FileVisibility::Public,
             );
+        }
+        Ok(files)
+    }
+
+    /// Returns the macaroons of the cluster directory, starting with the admin token, and the copies of the credential keys.
+    fn credential_files(
+        &self,
+        seed: &ClusterKeys,
+        members: &BTreeMap<u64, String>,
+    ) -> Result<Vec<NewFile>, InitError> {
+        let Some(keys) = self.credential_keys(seed)? else { return Ok(client_files(seed)) };
+        let (mut files, content) = (client_files(&keys.keys(seed)), keys.to_text(seed));
+        for dir in members.keys().map(|id| format!("replica-{id}/")).chain([String::new()]) {
+            let (name, content) = (format!("{dir}{KEY_FILE}"), Zeroizing::new(content.as_bytes().to_vec()));
+            files.push(NewFile { name, content, secrecy: FileVisibility::Secret });
         }
         Ok(files)
     }

@@ -6,14 +6,17 @@ use super::methods::{ErrorStyle, RequiredAccess, access};
 use super::revocations::RevocableKey;
 use super::{ApplicationCaller, Bakery, Caller, Refusal, RootKeys};
 use crate::audit::{CallRecord, Credential, FromConsole, RefusalLog};
+use crate::credentials::{Keyring, MissingKey, NumberedKeys};
 use crate::macaroon::METADATA_KEY;
 use crate::rpc::{self, Rpc};
 use axum::body::Body;
 use futures::future::{Either, Ready, ready};
 use http::{HeaderMap, Request, Response};
 use mux_raft::clock::Clock;
+use mux_raft::consensus::Consensus;
 use mux_raft::network::InboundConnectionInfo;
 use muxd_console::token::{Purpose, TokenError, TokenKey};
+use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -36,11 +39,16 @@ pub struct AdmissionKeys(pub Arc<dyn RootKeys>);
 /// A request extension with the caller's verified macaroon, for the console's login RPCs.
 #[derive(Clone)]
 #[doc(hidden)]
-pub struct AdmittedCaller(Arc<(Zeroizing<Vec<u8>>, Grant)>);
+pub struct AdmittedCaller(Arc<(Zeroizing<Vec<u8>>, Grant, TokenKey)>);
 
 impl AdmittedCaller {
     pub fn macaroon(&self) -> &[u8] {
         &self.0.0
+    }
+
+    /// Returns the token key of the macaroon's own credential key, so that no older key can reveal the macaroon.
+    pub fn token_key(&self) -> &TokenKey {
+        &self.0.2
     }
 
     pub fn may(&self, rpc: &Rpc) -> bool {
@@ -86,9 +94,19 @@ pub struct Admission {
     admits_applications: bool,
 }
 
-struct MacaroonAuthorizer {
+/// Verifies the credentials of one credential key.
+#[derive(Clone)]
+struct Verifier {
+    number: u32,
     bakery: Bakery,
     tokens: TokenKey,
+}
+
+struct MacaroonAuthorizer {
+    /// The verifier of key 0.
+    first: Verifier,
+    /// Unset if only key 0 is ever valid.
+    rotation: Option<(Arc<Keyring>, Arc<dyn Consensus>)>,
     keys: Arc<dyn RootKeys>,
     clock: Arc<dyn Clock>,
     refusals: RefusalLog,
@@ -98,8 +116,29 @@ impl Admission {
     /// Creates a layer that checks each call's macaroon.
     #[must_use]
     pub fn by_macaroon(bakery: Bakery, keys: Arc<dyn RootKeys>, clock: Arc<dyn Clock>) -> Self {
-        let tokens = bakery.token_key();
-        let authorizer = MacaroonAuthorizer { bakery, tokens, keys, clock, refusals: RefusalLog::default() };
+        Self::new(bakery, None, keys, clock)
+    }
+
+    /// Creates a layer like [`Self::by_macaroon`] that follows the rotations of the credential key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn by_keyring(
+        keyring: Arc<Keyring>,
+        consensus: Arc<dyn Consensus>,
+        keys: Arc<dyn RootKeys>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self::new(Bakery::new(keyring.seed_keys()), Some((keyring, consensus)), keys, clock)
+    }
+
+    fn new(
+        bakery: Bakery,
+        rotation: Option<(Arc<Keyring>, Arc<dyn Consensus>)>,
+        keys: Arc<dyn RootKeys>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let first = Verifier::new(0, bakery);
+        let authorizer = MacaroonAuthorizer { first, rotation, keys, clock, refusals: RefusalLog::default() };
         Self { authorizer: Some(Arc::new(authorizer)), admits_applications: false }
     }
 
@@ -122,9 +161,13 @@ impl MacaroonAuthorizer {
         let path = request.uri().path();
         let RequiredAccess::Needs(style, needs) = access(path) else { return Ok(()) };
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
-        let opened = sent(request.headers(), style).and_then(|bytes| self.open(&bytes, path, caller.now_ms));
+        let given = sent(request.headers(), style);
+        let (verifier, newest) = self
+            .verifier_of(given.as_ref().map(|bytes| bytes.as_slice()).unwrap_or_default())
+            .map_err(|missing| tonic::Status::unavailable(missing.to_string()))?;
+        let opened = given.and_then(|bytes| verifier.open(&bytes, path, caller.now_ms));
         let permitted = (opened.as_ref().map_err(Refusal::clone))
-            .and_then(|(macaroon, _)| self.bakery.verify(macaroon, &caller, &*self.keys))
+            .and_then(|(macaroon, _)| verifier.bakery.verify(macaroon, &caller, &*self.keys))
             .and_then(|permitted| match permitted.application() {
                 Some(_) if !admits_applications => Err(Refusal::Foreign),
                 _ => permitted.check(needs.iter().copied(), path).map(|()| permitted),
@@ -133,7 +176,7 @@ impl MacaroonAuthorizer {
             (Ok(Grant::Everything), _) => Credential::AdminToken,
             (Ok(Grant::These { root_key, purpose, .. }), _) => purpose.credential(*root_key),
             (Err(Refusal::Count(0)), _) => Credential::None,
-            (Err(_), Ok((macaroon, _))) => self.bakery.identify(macaroon),
+            (Err(_), Ok((macaroon, _))) => verifier.bakery.identify(macaroon),
             (Err(_), Err(_)) => Credential::Invalid,
         };
         let is_login = matches!(path, rpc::CREATE_TICKET | rpc::LOGIN | rpc::GET_SESSION);
@@ -144,30 +187,67 @@ impl MacaroonAuthorizer {
             request.extensions_mut().insert(FromConsole);
         }
         request.extensions_mut().insert(credential);
-        let permitted =
-            permitted.map_err(|refusal| refuse(&self.refusals, &CallRecord::of(request), &refusal, style))?;
+        let permitted = permitted.map_err(|refusal| {
+            let refusal = if verifier.number > 0 { refusal.after_rotation(style) } else { refusal };
+            refuse(&self.refusals, &CallRecord::of(request), &refusal, style)
+        })?;
         request.extensions_mut().insert(AdmissionKeys(Arc::clone(&self.keys)));
         if let Some(caller) = payment_caller {
             request.extensions_mut().insert(caller);
         }
-        match credential {
+        let (id, application, is_revocable) = match credential {
             Credential::Application(id, root_key) => {
                 let may_pay = permitted.spending_key().is_some();
                 request.extensions_mut().insert(ApplicationCaller { id, root_key, may_pay, style });
-                request.extensions_mut().insert(RevocableKey { id: root_key, application: Some(id), style });
+                (Some(root_key), Some(id), true)
             }
-            // The other RPCs that need no permission change nothing, so they skip the revocation check.
-            Credential::Macaroon(id)
-                if id != DEFAULT_ROOT_KEY && (!needs.is_empty() || payment_caller.is_some()) =>
-            {
-                request.extensions_mut().insert(RevocableKey { id, application: None, style });
+            // The other RPCs that need no permission change nothing, so they skip the read barrier.
+            Credential::Macaroon(id) => {
+                (Some(id), None, id != DEFAULT_ROOT_KEY && (!needs.is_empty() || payment_caller.is_some()))
             }
-            _ => {}
-        }
+            Credential::AdminToken | Credential::None | Credential::Invalid => (None, None, false),
+        };
+        let (credential_key, needs_barrier) = (verifier.number, is_revocable || verifier.number < newest);
+        request.extensions_mut().insert(RevocableKey {
+            id,
+            application,
+            credential_key,
+            needs_barrier,
+            style,
+        });
         if is_login && let Ok((macaroon, _)) = opened {
-            request.extensions_mut().insert(AdmittedCaller(Arc::new((macaroon, permitted))));
+            let admitted = AdmittedCaller(Arc::new((macaroon, permitted, verifier.tokens.clone())));
+            request.extensions_mut().insert(admitted);
         }
         Ok(())
+    }
+
+    /// Returns the verifier of the valid key that issued a credential, or else that of the current key. Also returns the
+    /// number of the newest key that this replica has.
+    fn verifier_of(&self, sent: &[u8]) -> Result<(Cow<'_, Verifier>, u32), MissingKey> {
+        let Some((keyring, consensus)) = &self.rotation else { return Ok((Cow::Borrowed(&self.first), 0)) };
+        let valid = consensus.state().read(|state| keyring.at(state))?;
+        let other =
+            valid.other.as_ref().map(|other| self.verifier(other)).filter(|other| other.has_issued(sent));
+        Ok((other.unwrap_or_else(|| self.verifier(&valid.current)), valid.newest_number()))
+    }
+
+    fn verifier(&self, numbered: &NumberedKeys) -> Cow<'_, Verifier> {
+        match numbered.number {
+            0 => Cow::Borrowed(&self.first),
+            number => Cow::Owned(Verifier::new(number, Bakery::new(&numbered.keys))),
+        }
+    }
+}
+
+impl Verifier {
+    fn new(number: u32, bakery: Bakery) -> Self {
+        Self { number, tokens: bakery.token_key(), bakery }
+    }
+
+    /// Returns whether a macaroon or a console token is from this key, even if it has expired.
+    fn has_issued(&self, sent: &[u8]) -> bool {
+        self.tokens.open(sent, 0).is_ok_and(|(macaroon, _)| self.bakery.has_issued(&macaroon))
     }
 
     /// Returns the macaroon that a client sent, or the one inside its console token if that is valid for the call.

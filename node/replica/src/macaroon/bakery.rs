@@ -6,6 +6,7 @@ use super::identifier::{self, RootKeyId};
 use super::permission::URI;
 use super::{Permission, Refusal, Standard};
 use crate::audit::Credential;
+use crate::credentials::ValidKeys;
 use crate::macaroon::AdminToken;
 use mux_raft::types::ApplicationId;
 use muxd_console::token::TokenKey;
@@ -82,6 +83,14 @@ impl Bakery {
     #[must_use]
     pub fn new(keys: &ClusterKeys) -> Self {
         Self { root: Zeroizing::new(*keys.macaroon_root()), token: AdminToken::derive(keys) }
+    }
+
+    /// Creates the bakery of the valid keys that issued a macaroon, or else that of the current ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_macaroon(keys: &ValidKeys, macaroon: &[u8]) -> Self {
+        let other = keys.other.as_ref().map(|other| Self::new(&other.keys));
+        other.filter(|other| other.has_issued(macaroon)).unwrap_or_else(|| Self::new(&keys.current.keys))
     }
 
     /// Bakes a macaroon that grants `permissions`, which must not be empty.

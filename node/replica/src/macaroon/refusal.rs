@@ -11,6 +11,9 @@ const ADMIN_TOKEN_DISABLED: &str = "the admin token (admin.macaroon) is disabled
 const UNKNOWN_APPLICATION: &str = "this cluster does not know the macaroon's application or root key: after a \
                                    restore, add the application again with its id, or rotate its macaroon";
 
+const FOREIGN_OR_ROTATED: &str = "this macaroon was not issued by this cluster, or is from before a rotation of its \
+                                  credential key: get a new one";
+
 /// The reason why a call's macaroon is refused. The messages mirror LND's, because LND's clients match on them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -59,6 +62,19 @@ impl Refusal {
     /// The refusal of an application's macaroon that a restore has lost.
     pub(super) const LOST_APPLICATION: Self = Self::Unreadable(UNKNOWN_APPLICATION);
 
+    /// The refusal of an open call whose credential key has been retired.
+    pub(super) fn retired(style: ErrorStyle) -> Self {
+        Self::Foreign.after_rotation(style)
+    }
+
+    /// Returns the refusal in a cluster that has rotated its credential key. It cannot recognize a retired credential.
+    pub(super) fn after_rotation(self, style: ErrorStyle) -> Self {
+        match (style, self.reason()) {
+            (ErrorStyle::Own, "foreign" | "malformed") => Self::Unreadable(FOREIGN_OR_ROTATED),
+            _ => self,
+        }
+    }
+
     /// All values of [`Refusal::reason`].
     pub const REASONS: &'static [&'static str] =
         &["missing", "malformed", "foreign", "revoked", "expired", "caveat", "insufficient"];
@@ -69,6 +85,7 @@ impl Refusal {
         match self {
             Self::Count(0) => "missing",
             Self::Unreadable(ADMIN_TOKEN_DISABLED | UNKNOWN_APPLICATION) => "revoked",
+            Self::Unreadable(FOREIGN_OR_ROTATED) => "foreign",
             Self::Count(_) | Self::NotHex(_) | Self::Malformed(_) | Self::Unreadable(_) => "malformed",
             Self::UnknownKey(_) | Self::Foreign => "foreign",
             Self::Revoked(_) => "revoked",
@@ -85,9 +102,10 @@ impl Refusal {
             (ErrorStyle::Own, Self::Count(_)) => Status::unauthenticated(
                 "missing macaroon: send a macaroon in hexadecimal as metadata `macaroon`",
             ),
-            (ErrorStyle::Own, Self::Unreadable(ADMIN_TOKEN_DISABLED | UNKNOWN_APPLICATION)) => {
-                Status::unauthenticated(self.to_string())
-            }
+            (
+                ErrorStyle::Own,
+                Self::Unreadable(ADMIN_TOKEN_DISABLED | UNKNOWN_APPLICATION | FOREIGN_OR_ROTATED),
+            ) => Status::unauthenticated(self.to_string()),
             (ErrorStyle::Own, Self::Revoked(id)) => Status::unauthenticated(format!(
                 "this macaroon is revoked because its root key {id} was deleted"
             )),

@@ -5,8 +5,11 @@
 //!
 //! A replica that reaches no quorum cannot know of later revocations. It serves only the RPCs that need no quorum, and
 //! checks their macaroons against the state that it has applied.
+//!
+//! The end of a rotation revokes every credential of the previous key, including the admin token, in the same way.
 
 mod late_requests;
+mod old_uses;
 mod open_calls;
 
 use super::Refusal;
@@ -23,6 +26,7 @@ use axum::response::Response;
 use late_requests::AdmittedCall;
 use mux_raft::consensus::Consensus;
 use mux_raft::types::ApplicationId;
+use old_uses::OldUses;
 use open_calls::KeyWatches;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -41,13 +45,28 @@ const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
 /// For this long after its start, a replica without a leader assumes that the leader has not reconnected yet.
 const STARTUP: Duration = Duration::from_secs(3);
 
-/// A request extension: the root key of the macaroon that admitted the call.
+const ISSUING_WITH_OLD_KEY: &str = "it is from the previous credential key, and so cannot obtain a new \
+                                    credential: use a macaroon of the new key";
+
+/// A request extension: the keys of the credential that admitted the call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RevocableKey {
-    pub(super) id: u64,
+    /// The root key, which the admin token does not have.
+    pub(super) id: Option<u64>,
     /// The application whose current key it must be.
     pub(super) application: Option<ApplicationId>,
+    /// The number of the credential key.
+    pub(super) credential_key: u32,
+    /// Whether the root key can be revoked, or this replica has a newer credential key.
+    pub(super) needs_barrier: bool,
     pub(super) style: ErrorStyle,
+}
+
+/// Returns the number of the credential key that issued the caller's credential, or `None` without authentication.
+#[doc(hidden)]
+#[must_use]
+pub fn credential_key_of(extensions: &http::Extensions) -> Option<u32> {
+    extensions.get::<RevocableKey>().map(|key| key.credential_key)
 }
 
 /// The state of [`check_revocation`].
@@ -58,6 +77,7 @@ pub struct Revocations {
     /// The time at which the latest successful read barrier started.
     confirmed: Mutex<Option<Instant>>,
     watches: KeyWatches,
+    old_uses: OldUses,
     refusals: RefusalLog,
 }
 
@@ -68,6 +88,7 @@ impl Revocations {
             started: Instant::now(),
             confirmed: Mutex::new(None),
             watches: KeyWatches::default(),
+            old_uses: OldUses::default(),
             refusals: RefusalLog::default(),
         }
     }
@@ -107,22 +128,57 @@ impl Revocations {
         Ok(())
     }
 
+    /// Returns the root keys of the previous credential key that were used since the rotation began, each with the time
+    /// since its last use, and the latest first. `None` is the admin token. An open stream counts as a use right now.
+    pub fn old_credentials(&self) -> Vec<(Option<u64>, Duration)> {
+        let number = self.consensus.state().read(|state| state.credential_key().number);
+        let Some(previous) = number.checked_sub(1) else { return Vec::new() };
+        self.watches.open_root_keys(previous).into_iter().for_each(|id| self.old_uses.note(previous, id));
+        self.old_uses.of(previous)
+    }
+
+    /// Returns whether a newer credential key is in force.
+    fn is_old(&self, key: RevocableKey) -> bool {
+        self.consensus.state().read(|state| state.credential_key().number > key.credential_key)
+    }
+
+    fn needs_barrier(&self, key: RevocableKey) -> bool {
+        key.needs_barrier || self.is_old(key)
+    }
+
     fn is_revoked(&self, key: RevocableKey) -> bool {
-        match key.application {
-            None => is_revoked_in_log(&*self.consensus, key.id),
-            Some(owner) => !self.consensus.state().read(|state| state.is_application_key(owner, key.id)),
-        }
+        has_ended(&*self.consensus, key) || self.is_unknown(key)
     }
 
     /// Returns whether this is an application's key that the applied state has neither registered nor revoked.
     fn is_unknown(&self, key: RevocableKey) -> bool {
-        key.application.is_some() && self.is_revoked(key) && !is_revoked_in_log(&*self.consensus, key.id)
+        key.application.zip(key.id).is_some_and(|(owner, id)| {
+            !self.consensus.state().read(|state| state.is_application_key(owner, id))
+                && !is_revoked_in_log(&*self.consensus, id)
+        })
     }
 
     fn refuse(&self, key: RevocableKey, call: &CallRecord) -> Status {
-        let refusal = if self.is_unknown(key) { Refusal::LOST_APPLICATION } else { Refusal::Revoked(key.id) };
+        let refusal = match key.id.filter(|_| !is_retired(&*self.consensus, key)) {
+            None => Refusal::retired(key.style),
+            Some(_) if self.is_unknown(key) => Refusal::LOST_APPLICATION,
+            Some(id) => Refusal::Revoked(id),
+        };
         refuse(&self.refusals, call, &refusal, key.style)
     }
+
+    fn refuse_to_issue(&self, key: RevocableKey, call: &CallRecord) -> Response {
+        refuse(&self.refusals, call, &Refusal::Caveat(ISSUING_WITH_OLD_KEY.into()), key.style).into_http()
+    }
+}
+
+fn is_retired(consensus: &dyn Consensus, key: RevocableKey) -> bool {
+    consensus.state().read(|state| state.credential_key().has_retired(key.credential_key))
+}
+
+/// Returns whether the Raft log has revoked the root key or retired the credential key.
+fn has_ended(consensus: &dyn Consensus, key: RevocableKey) -> bool {
+    is_retired(consensus, key) || key.id.is_some_and(|id| is_revoked_in_log(consensus, id))
 }
 
 fn cannot_check(why: &anyhow::Error) -> Status {
@@ -143,21 +199,29 @@ pub async fn check_revocation(
     let arrived = Instant::now();
     let rpc = rpc::find(request.uri().path());
     let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
-    let limit = timeout_of(request.headers()).map_or(Duration::MAX, |budget| budget / 4 * 3);
-    // An unknown key may be newer than the latest barrier, so only a new barrier can justify its refusal.
-    let caught_up = if this.is_unknown(key) {
-        this.confirm(limit).await
-    } else {
-        this.catch_up(needs_quorum, limit).await
-    };
-    if let Err(why) = caught_up {
-        return cannot_check(&why).into_http();
+    if this.needs_barrier(key) {
+        let limit = timeout_of(request.headers()).map_or(Duration::MAX, |budget| budget / 4 * 3);
+        // An unknown key may be newer than the latest barrier, so only a new barrier can justify its refusal.
+        let caught_up = if this.is_unknown(key) {
+            this.confirm(limit).await
+        } else {
+            this.catch_up(needs_quorum, limit).await
+        };
+        if let Err(why) = caught_up {
+            return cannot_check(&why).into_http();
+        }
+        shorten_timeout(request.headers_mut(), arrived.elapsed());
     }
-    let call = CallRecord::of(&request);
+    let (call, is_issuing) = (CallRecord::of(&request), rpc.is_some_and(|rpc| rpc.is_issuing));
     if this.is_revoked(key) {
         return this.refuse(key, &call).into_http();
     }
-    shorten_timeout(request.headers_mut(), arrived.elapsed());
+    if this.is_old(key) {
+        if is_issuing {
+            return this.refuse_to_issue(key, &call);
+        }
+        this.old_uses.note(key.credential_key, key.id);
+    }
     if rpc.is_some_and(|rpc| rpc.is_long_lived) {
         return open_calls::until_revoked(this, key, call, next.run(request)).await;
     }
@@ -165,9 +229,15 @@ pub async fn check_revocation(
     let (revocations, record) = (Arc::clone(&this), Arc::clone(&call));
     let admitted = AdmittedCall { revocations, key, record, needs_quorum, admitted: Instant::now() };
     let response = next.run(request.map(|body| admitted.guard(body))).await;
+    // If a rotation began during the call, the response can have a credential of the new key.
+    if is_issuing && this.is_old(key) {
+        return this.refuse_to_issue(key, &call);
+    }
     // The handler may have waited for the quorum to return and then read current data, so check for a revocation again.
     if !needs_quorum && this.is_revoked(key) { this.refuse(key, &call).into_http() } else { response }
 }
 
+#[cfg(test)]
+mod rotation_tests;
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,7 @@
 //! An administrator chooses both the address of a new front node and the file that the replica sends to it. Without
 //! this guard, an admin credential could obtain any macaroon that the replica can read.
 
+use crate::credentials::Keyring;
 use crate::definition::LocalDefinition;
 use crate::joined::reference;
 use crate::macaroon::{Bakery, Permission, permissions_of};
@@ -26,6 +27,7 @@ pub struct GuardedNet {
     paying: Vec<PathBuf>,
     links: Vec<PathBuf>,
     bakery: Bakery,
+    keyring: Option<Arc<Keyring>>,
 }
 
 impl GuardedNet {
@@ -35,7 +37,18 @@ impl GuardedNet {
     /// Guards `net`. `bakery` is the cluster's own.
     pub fn new(net: Arc<dyn LndNet>, local: &LocalDefinition, bakery: Bakery) -> Self {
         let links = local.fronts.iter().map(|front| front.macaroon.clone()).collect();
-        Self { net, paying: local.paying.values().cloned().collect(), links, bakery }
+        Self { net, paying: local.paying.values().cloned().collect(), links, bakery, keyring: None }
+    }
+
+    /// Also guards the cluster's macaroons from rotated credential keys.
+    #[must_use]
+    pub fn with_keyring(self, keyring: Option<Arc<Keyring>>) -> Self {
+        Self { keyring, ..self }
+    }
+
+    fn is_of_cluster(&self, macaroon: &[u8]) -> bool {
+        let mut rotated = self.keyring.iter().flat_map(|keyring| keyring.stored_keys());
+        self.bakery.has_issued(macaroon) || rotated.any(|keys| Bakery::new(&keys).has_issued(macaroon))
     }
 
     async fn read_all(&self, files: &[PathBuf]) -> Vec<Zeroizing<Vec<u8>>> {
@@ -57,7 +70,7 @@ impl GuardedNet {
         {
             return Err(refusal("this macaroon can spend money: give the link a macaroon of its own"));
         }
-        if self.bakery.has_issued(&macaroon) {
+        if self.is_of_cluster(&macaroon) {
             return Err(refusal("this is a macaroon of the cluster: give the link one of the front node"));
         }
         Ok(content)
@@ -147,7 +160,7 @@ mod tests {
 
     fn guarded(dir: &Path) -> GuardedNet {
         let (paying, links) = (vec![dir.join("paying")], vec![dir.join("alice")]);
-        GuardedNet { net: Arc::new(TlsNet), paying, links, bakery: bakery(1) }
+        GuardedNet { net: Arc::new(TlsNet), paying, links, bakery: bakery(1), keyring: None }
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@ use super::key::SigningKey;
 use super::outage::OutageWatch;
 use super::sender::{ConnectionPool, Sender};
 use super::target::Target;
+use crate::credentials::Keyring;
 use crate::definition::Definition;
 use crate::lnurl::AddressDirectory;
 use mux_raft::blocking::BlockingRunner;
@@ -19,7 +20,6 @@ use mux_raft::clock::Clock;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, WEBHOOK_TEXT_BYTES_MAX, Webhook};
 use mux_raft::types::{ApplicationId, LogIndex, Scope};
-use muxd_lightning::keys::ClusterKeys;
 use rand::Rng as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Dispatcher {
     pub setup: WebhookConfig,
     pub definition: Arc<Definition>,
-    pub keys: Arc<ClusterKeys>,
+    pub keyring: Arc<Keyring>,
     pub addresses: AddressDirectory,
     pub consensus: Arc<dyn Consensus>,
     pub clock: Arc<dyn Clock>,
@@ -84,7 +84,6 @@ struct FeedState {
     active: bool,
     /// The parsed URL, or `None` if an older version registered a URL that this version cannot parse.
     target: Option<Arc<Target>>,
-    key: SigningKey,
     idle: Arc<ConnectionPool>,
     deliveries: Schedule<Notification>,
     noted_at: Duration,
@@ -112,6 +111,11 @@ impl Dispatcher {
         loop {
             if let Some(until) = outage.hold(self.applied_index()).filter(|_| (self.has_fence)()) {
                 sleep_until(until).await;
+                continue;
+            }
+            // Without the credential key, the events wait. Failed attempts would make them dead letters.
+            if self.consensus.state().read(|state| self.keyring.at(state).is_err()) {
+                sleep(IDLE_INTERVAL).await;
                 continue;
             }
             // Mark the state as seen before reading it, so that no change is missed.
@@ -189,7 +193,6 @@ impl Dispatcher {
             url: webhook.url.clone(),
             active: webhook.active,
             target: target_of(webhook),
-            key: SigningKey::with_owner(&self.keys, webhook.id, owner),
             idle: Arc::default(),
             deliveries: Schedule::new(self.setup.rules, told),
             noted_at: self.clock.monotonic(),
@@ -232,10 +235,12 @@ impl Dispatcher {
         sender: &Arc<Sender>,
         sent: &mut JoinSet<AttemptResult>,
     ) {
+        let Ok(keys) = self.consensus.state().read(|state| self.keyring.at(state)) else { return };
         while let Some(Notification { sequence, message, .. }) = route.deliveries.next(self.clock.monotonic())
         {
             let (sender, clock) = (Arc::clone(sender), Arc::clone(&self.clock));
-            let (target, key, idle) = (route.target.clone(), route.key.clone(), Arc::clone(&route.idle));
+            let (target, idle) = (route.target.clone(), Arc::clone(&route.idle));
+            let key = SigningKey::of_valid(&keys, feed.webhook, route.scope.application());
             sent.spawn(async move {
                 let outcome = match target {
                     Some(target) => {

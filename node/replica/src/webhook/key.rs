@@ -1,6 +1,7 @@
 //! Signs deliveries with the symmetric scheme of Standard Webhooks 1.0 (standardwebhooks.com), which has libraries for
 //! most languages.
 
+use crate::credentials::ValidKeys;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac as _};
@@ -12,13 +13,17 @@ use zeroize::Zeroizing;
 
 /// The signing key of one webhook. Only [`SigningKey::to_text`] reveals it.
 #[derive(Clone)]
-pub struct SigningKey(Zeroizing<Vec<u8>>);
+pub struct SigningKey {
+    secret: Zeroizing<Vec<u8>>,
+    /// A second key that signs while two credential keys are valid.
+    other: Option<Box<SigningKey>>,
+}
 
 impl SigningKey {
     /// Creates a key from the secret that the sender and the receiver share.
     #[must_use]
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
-        Self(Zeroizing::new(bytes.into()))
+        Self { secret: Zeroizing::new(bytes.into()), other: None }
     }
 
     /// Derives a webhook's key. The same seed and webhook id always give the same key.
@@ -36,20 +41,29 @@ impl SigningKey {
         }
     }
 
+    /// Derives a webhook's current key, which also signs with its other valid one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_valid(keys: &ValidKeys, webhook: u64, owner: Option<ApplicationId>) -> Self {
+        let other = keys.other.as_ref().map(|other| Box::new(Self::with_owner(&other.keys, webhook, owner)));
+        Self { other, ..Self::with_owner(&keys.current.keys, webhook, owner) }
+    }
+
     /// Returns the key in the format that Standard Webhooks libraries expect: `whsec_` followed by Base64.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
-        Zeroizing::new(format!("whsec_{}", STANDARD.encode(self.0.as_slice())))
+        Zeroizing::new(format!("whsec_{}", STANDARD.encode(self.secret.as_slice())))
     }
 
     /// Returns the `webhook-signature` header for a message. `time_s` is the time of the attempt, in seconds since the
-    /// Unix epoch.
+    /// Unix epoch. Two signatures are separated by a space.
     #[must_use]
     pub fn sign(&self, id: &str, time_s: u64, body: &[u8]) -> String {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC should accept any key");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.secret).expect("HMAC should accept any key");
         mac.update(format!("{id}.{time_s}.").as_bytes());
         mac.update(body);
-        format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
+        let other = self.other.as_ref().map(|other| other.sign(id, time_s, body) + " ").unwrap_or_default();
+        format!("{other}v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
     }
 }
 

@@ -12,6 +12,7 @@ use mux_raft::types::{LogTimeMs, NodePubkey};
 use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, LndNet, VerifiedNodes};
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::config::Security;
+use muxd_replica::credentials::Keyring;
 use muxd_replica::definition::{Definition, Effective, Vetting};
 use muxd_replica::link::{KnownHtlcs, LinksConfig, gap_cause, gap_matters, is_late_bootstrap, is_provable};
 use muxd_replica::macaroon::Bakery;
@@ -65,6 +66,8 @@ pub struct JournalSources<'a> {
     pub security: &'a Security,
     pub net: Arc<dyn LndNet>,
     pub keys: &'a ClusterKeys,
+    /// The credential keys that the new cluster will have. `None` stands for no key file.
+    pub keyring: Option<Arc<Keyring>>,
     pub copies: &'a [Box<dyn JournalCopy>],
 }
 
@@ -82,7 +85,11 @@ impl JournalSources<'_> {
     pub(super) fn definition(&self, state: &State) -> Arc<Effective> {
         let mut local = self.links.definition(self.security);
         local.vetting = Vetting::ExceptOldPaths;
-        Definition::new(local, self.keys.definition().clone()).refresh(state)
+        let definition = match &self.keyring {
+            Some(keyring) => Definition::with_keyring(local, Arc::clone(keyring)),
+            None => Definition::new(local, self.keys.definition().clone()),
+        };
+        definition.refresh(state)
     }
 
     pub(super) fn fronts(&self, state: &State) -> BTreeMap<NodePubkey, FrontNodeConfig> {
@@ -92,7 +99,10 @@ impl JournalSources<'_> {
     /// Anybody may have written the backup, and with it the endpoints and the paths of their macaroons.
     pub(super) fn guarded_net(&self) -> Arc<dyn LndNet> {
         let local = self.links.definition(self.security);
-        Arc::new(GuardedNet::new(Arc::clone(&self.net), &local, Bakery::new(self.keys)))
+        Arc::new(
+            GuardedNet::new(Arc::clone(&self.net), &local, Bakery::new(self.keys))
+                .with_keyring(self.keyring.clone()),
+        )
     }
 
     pub(super) fn dialer(&self, front: &FrontNodeConfig, endpoint: &EndpointConfig) -> Dialer {

@@ -65,11 +65,13 @@ impl JournalSources<'_> {
         list: &mut PaymentSink<'_>,
     ) -> Result<Recovered, RestoreError> {
         self.check_copies(state)?;
+        self.require_credential_key(state)?;
         let mut replay = LogReplay::new(state, dir, options.replay)?;
         // The first round finds the front nodes that were added after the backup, and fails before anything is fenced.
         if options.replay.index > state.applied().index {
             self.read_logs(state, &mut replay).await?;
             replay.apply(state, archive)?;
+            self.require_credential_key(state)?;
         }
         let fences = Box::pin(self.take_over(state, rng.random(), options.is_dry_run)).await;
         if let Some(alias) =
@@ -117,6 +119,7 @@ impl JournalSources<'_> {
         let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
         let payments = books
             .apply((state, archive), (now_ms, rng), options.void_open, &mut |one| list(one, &calendar))?;
+        self.adopt_credential_key(state);
         Ok(Recovered {
             payments,
             replayed,

@@ -33,6 +33,7 @@ impl Report<'_> {
             findings(&self.recovered.payments, self.state),
             self.recovered.clocks.clone(),
             self.fences(),
+            self.credential_key(),
             if is_dry_run { String::new() } else { self.next_steps() },
             gaps(self.state),
         ]
@@ -149,6 +150,25 @@ impl Report<'_> {
                 "\nWARNING: the old cluster is not fenced at {}. The new cluster fences a proxy of version 0.9.0 or later \
                  when it reaches it. At any other node, make sure that no old replica runs again.\n",
                 unfenced.join(", ")
+            ),
+        }
+    }
+
+    fn credential_key(&self) -> String {
+        let phase = self.state.credential_key();
+        let previous =
+            if phase.overlaps { "are valid until you run `muxcli keys finish`" } else { "stay invalid" };
+        let text = format!(
+            "\nThe cluster has credential key {}. The previous key's credentials {previous}.\n",
+            phase.number
+        );
+        match (phase.number, &self.definition.rejected[..]) {
+            (0, _) => String::new(),
+            (_, []) => text,
+            (_, rejected) => format!(
+                "{text}WARNING: that key has not signed these records, so they are ignored: {}. Write them again with \
+                 `muxcli front-node join` or `muxcli settings --webhooks-allow`.\n",
+                rejected.join(", ")
             ),
         }
     }

@@ -16,6 +16,7 @@ use muxd_replica::NodeWiring;
 use muxd_replica::certificates::CertificateInstaller;
 use muxd_replica::clocks::FrontNodeClocks;
 use muxd_replica::config::{ApiAuth, Config, Security};
+use muxd_replica::credentials::Keyring;
 use muxd_replica::definition::{Definition, Vetting};
 use muxd_replica::joined::JoinedNet;
 use muxd_replica::link::{Links, LinksConfig};
@@ -119,7 +120,6 @@ impl Node {
     ///
     /// # Errors
     /// As for [`Node::start`].
-    // Not an `async fn`, so that the services' code is compiled only in this crate: see `Replica::start_with`.
     pub fn start_with(
         config: NodeConfig,
         security: Security,
@@ -128,14 +128,34 @@ impl Node {
         readiness: Arc<Readiness>,
         wiring: NodeWiring,
     ) -> BoxFuture<'static, Result<Self, String>> {
+        Self::start_with_keyring(
+            config,
+            security,
+            Keyring::open(keys, Vec::new()),
+            consensus,
+            readiness,
+            wiring,
+        )
+    }
+
+    // Not an `async fn`, so that the services' code is compiled only in this crate: see `Replica::start_with`.
+    pub(super) fn start_with_keyring(
+        config: NodeConfig,
+        security: Security,
+        keyring: Arc<Keyring>,
+        consensus: Arc<dyn Consensus>,
+        readiness: Arc<Readiness>,
+        wiring: NodeWiring,
+    ) -> BoxFuture<'static, Result<Self, String>> {
         Box::pin(async move {
-            let raft = consensus.status();
+            let (raft, keys) = (consensus.status(), Arc::clone(keyring.seed_keys()));
             readiness.watch_raft(raft.clone());
             let screener = Arc::new(ClusterScreener::new(Arc::clone(&keys)));
-            let definition = definition(&config, &security, &keys, &wiring);
+            let definition = definition(&config, &security, &keyring, &wiring);
             let (net, tag_key) = (Arc::clone(&wiring.lnd), keys.journal().clone());
             let guarded = GuardedNet::new(Arc::clone(&net), definition.local(), Bakery::new(&keys));
-            let wiring = NodeWiring { lnd: Arc::new(guarded), ..wiring };
+            let wiring =
+                NodeWiring { lnd: Arc::new(guarded.with_keyring(Some(Arc::clone(&keyring)))), ..wiring };
             let links =
                 Links::spawn(config.links, definition.clone(), consensus.clone(), screener, wiring.clone());
             let shown = links.clone();
@@ -143,16 +163,20 @@ impl Node {
             let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));
             let revoked = RevokedCredentials { consensus: Arc::clone(&consensus), security };
             let admission = match config.auth {
-                ApiAuth::Macaroon => {
-                    Admission::by_macaroon(Bakery::new(&keys), Arc::new(revoked), clock.clone())
-                }
+                ApiAuth::Macaroon => Admission::by_keyring(
+                    keyring.clone(),
+                    consensus.clone(),
+                    Arc::new(revoked),
+                    clock.clone(),
+                ),
                 ApiAuth::None => Admission::of_everybody(),
             };
-            let dispatcher = dispatcher(&config.api, &definition, &keys, &consensus, &wiring, links.clone());
+            let dispatcher =
+                dispatcher(&config.api, &definition, &keyring, &consensus, &wiring, links.clone());
             let failures = dispatcher.failures.clone();
             let paying = PayingNodes::new(links.clone(), net, definition.clone(), consensus.clone(), tag_key);
             let (log, stop) = (Arc::clone(&consensus), streams.clone());
-            let context = Context::with_definition(config.api, definition, log, keys, view, wiring, stop);
+            let context = Context::with_definition(config.api, definition, log, keyring, view, wiring, stop);
             let zones = context.zones.get_or_init(|| links.zones()).clone();
             context.running_links.get_or_init(|| links.clone());
             let _clocks = read_clocks(&context, &links, &clock);
@@ -204,6 +228,10 @@ impl Node {
 
     pub(super) fn definition(&self) -> Arc<Definition> {
         Arc::clone(&self.context.definition)
+    }
+
+    pub(super) fn keyring(&self) -> Arc<Keyring> {
+        Arc::clone(&self.context.keyring)
     }
 
     /// Lets the API renew this replica's certificates.
@@ -363,16 +391,17 @@ impl Node {
 fn dispatcher(
     api: &ApiConfig,
     definition: &Arc<Definition>,
-    keys: &Arc<ClusterKeys>,
+    keyring: &Arc<Keyring>,
     consensus: &Arc<dyn Consensus>,
     wiring: &NodeWiring,
     links: Links,
 ) -> Dispatcher {
+    let keys = keyring.seed_keys();
     Dispatcher {
         failures: webhook::LatestFailures::default(),
         setup: wiring.webhooks.clone(),
         definition: Arc::clone(definition),
-        keys: Arc::clone(keys),
+        keyring: Arc::clone(keyring),
         addresses: AddressDirectory::new(api.payees.clone(), Arc::clone(keys), Arc::clone(consensus)),
         consensus: Arc::clone(consensus),
         clock: Arc::clone(&wiring.clock),
@@ -384,12 +413,12 @@ fn dispatcher(
 fn definition(
     config: &NodeConfig,
     security: &Security,
-    keys: &ClusterKeys,
+    keyring: &Arc<Keyring>,
     wiring: &NodeWiring,
 ) -> Arc<Definition> {
     let mut local = wiring.webhooks.add_to(config.links.definition(security).with_payees(&config.api.payees));
     local.vetting = Vetting::ExceptOldPaths;
-    Definition::new(local, keys.definition().clone())
+    Definition::with_keyring(local, Arc::clone(keyring))
 }
 
 /// Starts the task that reads the front nodes' clocks.
@@ -425,6 +454,7 @@ async fn update_gauges_and_health(
         let in_doubt = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));
         readiness.set_in_doubt(u64::try_from(in_doubt).unwrap_or(u64::MAX));
         readiness.set_lost_files(consensus.lost_files().is_some());
+        readiness.set_lacks_key(context.record_missing_key());
         let ready = readiness.is_ready_for(CallClass::Any);
         metrics::gauge!("mux_ready").set(f64::from(u8::from(ready)));
         api.set_ready(|work| readiness.is_ready_for(work)).await;

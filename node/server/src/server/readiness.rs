@@ -2,6 +2,7 @@
 
 use mux_raft::consensus::RaftStatus;
 pub use muxd_api::server::CallClass;
+use muxd_replica::credentials::MissingKey;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;
@@ -33,6 +34,7 @@ pub struct Readiness {
     serving: AtomicBool,
     draining: AtomicBool,
     has_lost_files: AtomicBool,
+    lacks_key: AtomicBool,
     in_doubt: AtomicU64,
 }
 
@@ -56,6 +58,11 @@ impl Readiness {
     /// Records whether the replica has lost its files. Its state then never catches up, so it must get no calls at all.
     pub(crate) fn set_lost_files(&self, has_lost: bool) {
         self.has_lost_files.store(has_lost, Ordering::Relaxed);
+    }
+
+    /// Records whether the replica lacks the credential key, and so refuses every call.
+    pub(crate) fn set_lacks_key(&self, lacks_key: bool) {
+        self.lacks_key.store(lacks_key, Ordering::Relaxed);
     }
 
     /// Records that the replica is shutting down.
@@ -98,6 +105,9 @@ impl Readiness {
             ),
             check("api", serving, if serving { "listening" } else { "not started yet" }.into()),
         ];
+        if self.lacks_key.load(Ordering::Relaxed) {
+            checks.push(check("credential-key", false, MissingKey.to_string()));
+        }
         let Some(raft) = self.raft.get().map(|raft| raft.borrow().clone()) else {
             checks.push(check("consensus", false, "not started yet".into()));
             return checks;

@@ -9,7 +9,6 @@ use super::reloading::FileCheck;
 use anyhow::{Context as _, anyhow};
 use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::network::ServerTls;
-use muxd_common::tls::read_client_ca;
 use muxd_front_node::{CertificateSource, FrontNodeConfig, PinnedCertificates};
 use muxd_replica::joined::reference::file_of;
 use muxd_replica::telemetry::{CertificateFile, ExpiryMonitor};
@@ -23,13 +22,18 @@ use std::time::{Duration, Instant};
 /// The interval between certificate expiry checks while no file changes.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
+type ReadClientCa = dyn Fn() -> anyhow::Result<Option<Vec<u8>>> + Send;
+
 /// The files that can be reloaded, and the components that use them.
 pub(super) struct ReloadTargets {
     /// The TLS configuration of the API listener, which is loaded from `api_files` and `client_ca`.
     pub(super) api: ServerTls,
     /// Returns the paths of the API's certificate and key, which change with a renewal.
     pub(super) api_files: Box<dyn Fn() -> (PathBuf, PathBuf) + Send>,
-    pub(super) client_ca: Option<PathBuf>,
+    /// Reads the CAs of the API's clients, if it requires certificates.
+    pub(super) client_ca: Box<ReadClientCa>,
+    /// Reloads the credential keys. Returns false if they are unchanged.
+    pub(super) credential_keys: Box<dyn Fn() -> anyhow::Result<bool> + Send>,
     /// Reloads the Raft TLS files. Returns false if they are unchanged.
     pub(super) raft: Box<dyn FnMut() -> anyhow::Result<bool> + Send>,
     /// Returns the front nodes, whose links read their files on every connect.
@@ -87,13 +91,13 @@ impl Reloader {
     /// Reloads all changed files, and returns whether any change was applied.
     fn reload(&mut self) -> bool {
         // `|` does not short-circuit, so all files are checked.
-        self.reload_api() | self.reload_raft() | self.reload_lnd()
+        self.reload_api() | self.reload_raft() | self.reload_credential_keys() | self.reload_lnd()
     }
 
     fn reload_api(&mut self) -> bool {
         let (cert, key) = (self.targets.api_files)();
         let tls = ApiTls::read(&cert, &key).map_err(anyhow::Error::msg);
-        let tls = tls.and_then(|tls| Ok((tls, read_client_ca(self.targets.client_ca.as_deref())?)));
+        let tls = tls.and_then(|tls| Ok((tls, (self.targets.client_ca)()?)));
         let first = !self.seen.contains_key("api");
         if !self.has_changed("api", &digest_of(&tls)) {
             return false;
@@ -109,14 +113,24 @@ impl Reloader {
     }
 
     fn reload_raft(&mut self) -> bool {
-        match (self.targets.raft)() {
+        let outcome = (self.targets.raft)();
+        self.note("raft", outcome)
+    }
+
+    fn reload_credential_keys(&mut self) -> bool {
+        let outcome = (self.targets.credential_keys)();
+        self.note("credential-keys", outcome)
+    }
+
+    fn note(&mut self, what: &str, outcome: anyhow::Result<bool>) -> bool {
+        match outcome {
             Ok(false) => {
-                self.seen.remove("raft");
+                self.seen.remove(what);
                 false
             }
-            Ok(true) => report("raft", Ok(())),
+            Ok(true) => report(what, Ok(())),
             // Log each distinct error once, not at every check.
-            Err(why) => self.has_changed("raft", &digest_of_error(&why)) && report("raft", Err(why)),
+            Err(why) => self.has_changed(what, &digest_of_error(&why)) && report(what, Err(why)),
         }
     }
 

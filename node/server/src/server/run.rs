@@ -125,7 +125,7 @@ async fn start(
     let metrics = telemetry::install_metrics().map_err(RunError::Fatal)?;
     let keys = Arc::new(load_keys(&config, &security).await?);
     let misconfigured = |error: anyhow::Error| RunError::Config(format!("{error:#}"));
-    let client_ca = read_client_ca(security.client_ca.as_deref()).map_err(misconfigured)?;
+    let client_ca = client_ca(&security, &config.certificate_store()).map_err(misconfigured)?;
     let tls = ApiTls::read(&config.api.tls_cert, &config.api.tls_key).map_err(RunError::Config)?;
     let api_listener = bind("api.listen", config.api.listen).await?;
     let http_listener = bind("metrics.listen", config.metrics.listen).await?;
@@ -159,7 +159,8 @@ async fn start(
     let of_node = NodeConfig::of(&config, &keys);
     let (pages_clock, net) = (Arc::clone(&clock), lnd_net(&config, &consensus, identity));
     let wiring = NodeWiring { lnd: net.clone(), clock, met, webhooks, ..NodeWiring::default() };
-    let node = Node::start_with(of_node, security.clone(), Arc::clone(&keys), consensus, readiness, wiring);
+    let keyring = config.keyring(Arc::clone(&keys));
+    let node = Node::start_with_keyring(of_node, security.clone(), keyring, consensus, readiness, wiring);
     let node = node.await.map_err(RunError::Config)?.with_backup_time_in(&config.raft.data_dir);
     let _joins = node.serve_joins(net);
     let _kubernetes = kubernetes::spawn(node.links().zones(), record, replica.status());
@@ -191,6 +192,11 @@ fn lnd_net(config: &Config, consensus: &Arc<dyn Consensus>, identity: Arc<Client
         net: TlsNet::with_identity(identity),
         macaroons: Some(JoinedMacaroons::open(&config.raft.data_dir, Arc::clone(consensus))),
     })
+}
+
+/// Reads `security.client_ca`. A Raft CA in it gives way to its successor.
+fn client_ca(security: &Security, store: &CertificateStore) -> anyhow::Result<Option<Vec<u8>>> {
+    Ok(read_client_ca(security.client_ca.as_deref())?.map(|configured| store.client_ca(configured)))
 }
 
 async fn load_keys(config: &Config, security: &Security) -> Result<ClusterKeys, RunError> {
@@ -295,13 +301,15 @@ impl RunningReplica {
         let (security, reached) = (self.security.clone(), self.node.links());
         let definition = self.node.definition();
         let (for_api, for_raft, for_expiry) = (store.clone(), store.clone(), store.clone());
+        let (for_clients, keyring) = ((self.security.clone(), store.clone()), self.node.keyring());
         Reloader::new(ReloadTargets {
             api: self.api.tls(),
             api_files: Box::new(move || {
                 let TlsFiles { api_cert, api_key, .. } = for_api.in_use();
                 (api_cert, api_key)
             }),
-            client_ca: self.security.client_ca.clone(),
+            client_ca: Box::new(move || client_ca(&for_clients.0, &for_clients.1)),
+            credential_keys: Box::new(move || keyring.reload()),
             raft: Box::new(move || {
                 let TlsFiles { raft_ca: ca, raft_cert: cert, raft_key: key, .. } = for_raft.in_use();
                 identity.use_files(&cert, &key);

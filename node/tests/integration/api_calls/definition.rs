@@ -2,10 +2,12 @@
 
 use super::server::{Server, ServerOptions, front_node};
 use mux_proto::mux::v1::address_service_client::AddressServiceClient;
+use mux_proto::mux::v1::credential_key_service_client::CredentialKeyServiceClient;
 use mux_proto::mux::v1::definition_service_client::DefinitionServiceClient;
 use mux_proto::mux::v1::{
     AddAddressRequest, AddFrontNodeRequest, JoinPayingNodeRequest, ReconcileSkippingNodesRequest,
-    ReplicaZone, SetSendingRequest, SetWebhookNetworksRequest, UpdateDefinitionRequest,
+    ReplicaZone, SetCredentialKeyRequest, SetSendingRequest, SetWebhookNetworksRequest,
+    UpdateDefinitionRequest,
 };
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
@@ -69,6 +71,18 @@ async fn the_admin_token_cannot_write_a_privileged_record() {
     ] {
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
+}
+
+#[tokio::test]
+async fn a_key_rotation_needs_level_13_and_a_macaroon_of_the_new_key() {
+    let server = Server::start_with(ServerOptions { is_new: true, ..Default::default() }).await;
+    server.run(Command::raise_feature_level_to(12));
+    let mut keys = CredentialKeyServiceClient::new(server.link().await);
+    let refused = keys.set_credential_key(SetCredentialKeyRequest::default()).await.unwrap_err();
+    assert!(refused.message().contains("feature level 13: upgrade every replica"), "{refused}");
+    server.run(Command::raise_feature_level());
+    let next = SetCredentialKeyRequest { number: 1, overlaps: true, ..Default::default() };
+    assert_eq!(keys.set_credential_key(next).await.unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[tokio::test]

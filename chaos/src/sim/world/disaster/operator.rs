@@ -160,6 +160,7 @@ impl Disaster {
                 security: &fronts.security,
                 net,
                 keys: &fronts.keys,
+                keyring: None,
                 copies: &[],
             };
             let recovered = sources

@@ -61,6 +61,9 @@ async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxie
         if at == 0 {
             let off = world.json(0, &["status"]).await["disabled_guarantees"].to_string();
             assert!(off.contains("feature level 12"), "{off}");
+            let dir = world.cluster.dir().join("cluster");
+            let rotation = world.try_cli(0, &["keys", "rotate", "--dir", dir.to_str().unwrap()]).await;
+            assert!(rotation.err.contains("needs feature level 13"), "{rotation:?}");
         }
     }
     rises_to(&world, COMMAND_FORMAT).await;

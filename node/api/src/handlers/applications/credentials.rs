@@ -8,7 +8,7 @@ use mux_raft::consensus::ProposeError;
 use mux_raft::machine::State;
 use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, NewRootKey};
 use mux_raft::types::ApplicationId;
-use muxd_replica::macaroon::{Bakery, Permission, REVOCATION_LEASE, Standard};
+use muxd_replica::macaroon::{Permission, REVOCATION_LEASE, Standard};
 use tokio::time::Instant;
 
 /// Whether a macaroon pays from its application's budget.
@@ -143,7 +143,7 @@ async fn issue(
         revoke_others,
     };
     commit(context, ApplicationCommand::PutRootKey(key), deadline).await?;
-    let (bakery, nonce) = (Bakery::new(&context.keys), rand::random());
+    let (bakery, nonce) = (context.bakery()?, rand::random());
     let macaroon = match kind {
         MacaroonKind::Receiving => bakery.bake_application(id, root_key_id, &permissions, &nonce),
         MacaroonKind::Paying => bakery.bake_paying_application(id, root_key_id, &permissions, &nonce),

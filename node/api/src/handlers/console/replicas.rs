@@ -4,6 +4,7 @@ use super::{alarms, timeline};
 use crate::handlers::cancel_invoice::payment_hash;
 use crate::handlers::certificates;
 use crate::handlers::context::Context;
+use crate::handlers::credential_key;
 use crate::handlers::drain;
 use crate::handlers::view::bytes;
 use futures::future::join_all;
@@ -83,6 +84,9 @@ impl RelayHandler for Context {
                 response.joined_macaroons =
                     self.joined.get().map(|joined| joined.store.all()).unwrap_or_default();
             }
+            Call::Report(request) if request.credential_key => {
+                response.credential_key = Some(credential_key::report(self).await);
+            }
             Call::Report(ReportRequest { test_webhook: Some(id), .. }) => {
                 response.webhook_attempt = Some(Box::pin(self.test_webhook_here(id)).await?);
             }
@@ -94,6 +98,7 @@ impl RelayHandler for Context {
                 response.alarms = alarms::of_replica(id, &now, &earlier, self.wiring.clock.wall_ms());
                 response.alarms.extend(self.guarantee_alarms());
                 response.alarms.extend(self.missing_macaroon_alarms());
+                response.alarms.extend(self.missing_key_alarm());
                 response.alarms.extend(self.rejected_record_alarms());
                 response.alarms.extend(self.journal_alarms());
                 response.alarms.extend(self.paying_node_alarms());

@@ -3,15 +3,14 @@
 use crate::handlers::context::Context;
 use mux_proto::mux::v1::GetSessionResponse;
 use muxd_console::token::Purpose;
-use muxd_replica::macaroon::{AdmittedCaller, Bakery};
+use muxd_replica::macaroon::AdmittedCaller;
 use muxd_replica::rpc::RPCS;
 use tonic::Request;
 
 /// Wraps the caller's macaroon in a token, and returns it with its expiry. Both are empty without authentication.
 pub(super) fn seal<T>(context: &Context, request: &Request<T>, purpose: Purpose) -> (String, u64) {
     let Some(caller) = request.extensions().get::<AdmittedCaller>() else { return Default::default() };
-    let key = Bakery::new(&context.keys).token_key();
-    let token = key.seal(purpose, caller.macaroon(), context.wiring.clock.wall_ms());
+    let token = caller.token_key().seal(purpose, caller.macaroon(), context.wiring.clock.wall_ms());
     (token.text, token.expires_at_ms)
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn bake_macaroon(
         let why = "this root key has a budget: bake its macaroons with `muxcli budget bake`";
         return Err(tonic::Status::permission_denied(why));
     }
-    let (bakery, nonce) = (Bakery::new(&context.keys), rand::random());
+    let (bakery, nonce) = (context.bakery()?, rand::random());
     let baked = match baker {
         None => calls::bake(&bakery, &request, &revoked, &nonce)?,
         Some(baker) => calls::bake_as(baker, &bakery, &request, &revoked, &nonce)?,
@@ -120,7 +120,7 @@ pub(super) async fn check_macaroon_permissions(
     let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
     let connected = connection.and_then(|connection| connection.get_ref().address).map(|at| at.ip());
     let caller = Caller { address: passed_on.or(connected), now_ms: context.wiring.clock.wall_ms() };
-    let bakery = Bakery::new(&context.keys);
+    let bakery = Bakery::for_macaroon(&context.valid_keys()?, &request.get_ref().macaroon);
     let (application, revoked) = (context.own_application(), Revoked::in_scope(context, &request));
     calls::check_permissions_as(application.as_ref(), &bakery, request.get_ref(), &caller, &revoked)
         .map(Response::new)

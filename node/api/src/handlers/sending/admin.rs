@@ -8,7 +8,7 @@ use mux_raft::machine::applications::{ApplicationCommand, NewRootKey};
 use mux_raft::machine::sending::{BudgetLimits, FailureReason, Outcome, SendingCommand, Success};
 use mux_raft::machine::{Command, State, level};
 use mux_raft::types::{ApplicationId, Msat, Preimage};
-use muxd_replica::macaroon::{Bakery, PaymentCaller, Permission, Standard};
+use muxd_replica::macaroon::{PaymentCaller, Permission, Standard};
 use muxd_replica::sending::records::failure;
 use tonic::{Request, Status};
 
@@ -86,7 +86,7 @@ pub(super) async fn bake(
     if context.read_cluster(|state| state.active_budget(root_key).is_none()) {
         return Err(no_budget(root_key));
     }
-    let macaroon = Bakery::new(&context.keys).bake_spending(root_key, &rand::random());
+    let macaroon = context.bakery()?.bake_spending(root_key, &rand::random());
     Ok(v1::BakeSpendingMacaroonResponse { macaroon: macaroon.to_bytes().to_vec().into() })
 }
 

@@ -28,7 +28,7 @@ const AREAS: [(&str, &str); 16] = [
          ReplicaUnchecked",
     ),
     ("guarantees", "GuaranteeOff ReplicaUnchecked NodeUnchecked"),
-    ("certificates", "CertificateEnds ReloadFails ReplicaUnchecked"),
+    ("certificates", "CertificateEnds CredentialKeyMissing ReloadFails ReplicaUnchecked"),
     (
         "journals",
         "JournalFailing JournalGap JournalNeedsBackup JournalVolatile JournalUnchecked JournalAbsent NodeUnchecked \

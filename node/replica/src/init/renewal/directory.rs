@@ -6,6 +6,7 @@
 use super::{ApiIssuer, RenewalMode};
 use crate::certificates::signature::Purpose;
 use crate::certificates::{API_CA_PREFIX, Certificate, PUBLIC_MODE, SECRET_MODE, replace_file, to_pem};
+use crate::credentials::KEY_FILE;
 use crate::init::add_replica::read;
 use crate::init::pki::{API_CA_CERT, API_CA_KEY, CertificateAuthority};
 use anyhow::{Context as _, ensure};
@@ -16,6 +17,7 @@ use mux_proto::mux::v1::{
 use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::replica::TlsPaths;
 use mux_raft::types::ReplicaId;
+use muxd_lightning::keys::OneTimeKey;
 use prost::Message as _;
 use rcgen::{KeyPair, PublicKeyData as _};
 use std::collections::BTreeMap;
@@ -40,6 +42,8 @@ pub(super) enum Step {
     Renew { switches_api: bool },
     /// Trust only the current Raft CA, and close the connections.
     RetireOldCa,
+    /// Store the directory's credential keys.
+    StoreCredentialKeys,
 }
 
 pub(super) struct ClusterDirectory {
@@ -99,6 +103,10 @@ impl ClusterDirectory {
 
     pub(super) fn has_old_raft_ca(&self, pem: &str) -> bool {
         Certificate::all_in(pem.as_bytes()).iter().any(|ca| self.raft_ca.succeeds(ca))
+    }
+
+    pub(super) fn has_replaced_keys_within(&self, days: u32) -> bool {
+        self.raft_ca.is_successor_within(days)
     }
 
     pub(super) fn has_expiring_ca(&self) -> bool {
@@ -239,6 +247,13 @@ impl ClusterDirectory {
         let VerifiedReport { message, raft, api } = report;
         let own = &self.raft_ca.own;
         let mut order = CertificateOrder { challenge: message.challenge.clone(), ..Default::default() };
+        if matches!(step, Step::StoreCredentialKeys) {
+            ensure!(raft.is_issued_by(own), "the replica has a certificate from the old Raft CA");
+            let content = Zeroizing::new(read(&self.path.join(KEY_FILE))?);
+            let sealed = OneTimeKey::seal(&message.one_time_key, content.as_bytes());
+            let sealed = sealed.context("the replica's report has no one-time key: upgrade the replica")?;
+            return Ok(CertificateOrder { credential_keys: sealed.into(), ..order });
+        }
         let Step::Renew { switches_api } = step else {
             ensure!(raft.is_issued_by(own), "the replica has returned to a certificate from the old Raft CA");
             return Ok(CertificateOrder { raft_ca: own.pem(), close_connections: true, ..order });

@@ -411,6 +411,79 @@ async fn rebuilt_added_and_restored_replicas_get_certificates_from_the_new_cas()
 }
 
 #[tokio::test]
+async fn a_replacement_updates_the_recovery_file_and_takes_the_old_ca_out_of_the_client_cas() {
+    let cluster = TestCluster::new();
+    let company = CertificateAuthority::new("company").unwrap();
+    let client = company.replica_certificate(9, Vec::new()).unwrap().cert;
+    let (first_key, configured) =
+        (cluster.raft(2), [cluster.file("ca.pem"), company.own.pem().into_bytes()].concat());
+    let store = Config::load(&cluster.machine(1).join("muxd.toml"), &[]).unwrap().certificate_store();
+    assert_eq!(store.client_ca(configured.clone()), configured);
+
+    cluster.renew(ReplaceKeys).await;
+    let client_ca = store.client_ca(configured.clone());
+    assert!(cluster.is_accepted_by(&client_ca) && accepts(&client_ca, client.as_bytes(), "replica-9.mux"));
+    assert!(!accepts(&client_ca, &first_key, "replica-2.mux"));
+
+    let restored = cluster.temp.path().join("restored");
+    let recovery = RecoveryFile::read(&cluster.dir.join("recovery.toml")).unwrap();
+    recovery.unpack(&restored, &RestoredChanges::default()).unwrap();
+    let [raft, ca] =
+        ["raft.pem", "ca.pem"].map(|name| fs::read(restored.join("replica-2").join(name)).unwrap());
+    assert!(
+        accepts(&cluster.raft_ca(1), &raft, "replica-2.mux"),
+        "a proxy with the new CA accepts the restore"
+    );
+    assert!(!accepts(&ca, &first_key, "replica-2.mux"));
+
+    for _ in 0..crate::certificates::PREDECESSORS_MAX {
+        cluster.renew(ReplaceKeys).await;
+    }
+    let client_ca = store.client_ca(configured);
+    assert!(cluster.is_accepted_by(&client_ca) && !accepts(&client_ca, &first_key, "replica-2.mux"));
+}
+
+#[tokio::test]
+async fn credential_keys_follow_the_tls_keys_and_reach_every_member_and_every_later_copy_of_the_files() {
+    use crate::credentials::KEY_FILE;
+    use crate::init::{KeyDirectory, SecretName, secret_of, secret_of_recovery_file};
+    let cluster = TestCluster::new();
+    let connections: [Box<dyn CertificateConnection>; 1] = [Box::new(cluster.connection.clone())];
+    for (mode, refusal) in [(ReplaceKeys, "--replace-keys"), (ClientsUpdated, "--clients-updated")] {
+        let error = require_replaced_keys(&cluster.dir, &connections).await.unwrap_err();
+        assert!(error.to_string().contains(refusal), "{error}");
+        cluster.renew(mode).await;
+    }
+    require_replaced_keys(&cluster.dir, &connections).await.unwrap();
+
+    KeyDirectory::open(&cluster.dir).unwrap().add_key().unwrap();
+    let (content, raft) = (cluster.file(KEY_FILE), cluster.raft(1));
+    let has_keys = |dir: PathBuf| fs::read(dir.join(KEY_FILE)).is_ok_and(|stored| stored == content);
+    cluster.stop(3);
+    assert_eq!(
+        deliver_credential_keys(&cluster.dir, &connections).await.unwrap(),
+        ["replica 3: unreachable"]
+    );
+    assert_eq!(IDS.map(|id| has_keys(cluster.machine(id).join("data"))), [true, true, false]);
+    cluster.start(3);
+    assert!(deliver_credential_keys(&cluster.dir, &connections).await.unwrap().is_empty());
+    assert!(has_keys(cluster.machine(3).join("data")) && cluster.raft(1) == raft);
+
+    let replica = ClusterPlan::loopback(cluster.dir.clone(), 4).replicas.pop().unwrap();
+    let plan = AddReplica { dir: cluster.dir.clone(), like: None, replica, hosts: Vec::new() };
+    assert!(has_keys(add_replica(&plan).unwrap().files.dir) && has_keys(cluster.dir.join("replica-2")));
+    let recovery = RecoveryFile::read(&cluster.dir.join("recovery.toml")).unwrap();
+    let name = SecretName { name: "mux".into(), namespace: None };
+    for secret in [secret_of(&cluster.dir, &name), secret_of_recovery_file(&recovery, &name)] {
+        assert!(secret.unwrap().contains("\"credential-keys\":"));
+    }
+    let on_machine = RecoveryFile::collect(None, &[cluster.machine(3).join("muxd.toml")]).unwrap().0;
+    let restored = cluster.temp.path().join("restored");
+    on_machine.unpack(&restored, &RestoredChanges::default()).unwrap();
+    assert!(has_keys(restored.join("replica-1")) && has_keys(restored));
+}
+
+#[tokio::test]
 async fn a_replica_carries_out_only_a_fresh_order_of_its_raft_ca_for_its_own_key() {
     let (cluster, other) = (TestCluster::new(), TestCluster::new());
     let mut directory = ClusterDirectory::open(&cluster.dir).unwrap();

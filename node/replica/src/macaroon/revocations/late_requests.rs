@@ -40,10 +40,10 @@ impl AdmittedCall {
         if self.admitted.elapsed() < REVOCATION_LEASE {
             return Ok(());
         }
-        self.revocations
-            .catch_up(self.needs_quorum, Duration::MAX)
-            .await
-            .map_err(|why| cannot_check(&why))?;
+        if self.revocations.needs_barrier(self.key) {
+            let caught_up = self.revocations.catch_up(self.needs_quorum, Duration::MAX).await;
+            caught_up.map_err(|why| cannot_check(&why))?;
+        }
         if self.revocations.is_revoked(self.key) {
             return Err(self.revocations.refuse(self.key, &self.record));
         }

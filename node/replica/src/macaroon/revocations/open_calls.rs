@@ -1,10 +1,9 @@
-//! Ends streams and other long-lived calls when their root key is revoked.
+//! Ends streams and other long-lived calls when their root key is revoked, or their credential key is retired.
 //!
 //! REST and WebSocket calls are gRPC calls in this process, so they end in the same way.
 
-use super::{RevocableKey, Revocations};
+use super::{RevocableKey, Revocations, has_ended};
 use crate::audit::CallRecord;
-use crate::macaroon::revoked::is_revoked_in_log;
 use axum::body::Body;
 use axum::response::Response;
 use http::HeaderMap;
@@ -22,7 +21,10 @@ use tonic::Status;
 /// The root keys that have open calls. The calls of one key share a task, so that an applied entry does not wake
 /// thousands of streams.
 #[derive(Default)]
-pub(super) struct KeyWatches(Mutex<BTreeMap<u64, Weak<KeyWatch>>>);
+pub(super) struct KeyWatches(Mutex<BTreeMap<WatchedKey, Weak<KeyWatch>>>);
+
+/// The number of a credential key, and a root key.
+type WatchedKey = (u32, Option<u64>);
 
 struct KeyWatch {
     revoked: CancellationToken,
@@ -30,23 +32,30 @@ struct KeyWatch {
 }
 
 impl KeyWatches {
-    fn watch(&self, consensus: &Arc<dyn Consensus>, id: u64) -> Arc<KeyWatch> {
-        let mut watches = self.0.lock();
+    /// Returns the root keys of a credential key that have open calls.
+    pub(super) fn open_root_keys(&self, credential_key: u32) -> Vec<Option<u64>> {
+        let watches = self.0.lock();
+        let open = watches.iter().filter(|(key, watch)| key.0 == credential_key && watch.strong_count() > 0);
+        open.map(|(key, _)| key.1).collect()
+    }
+
+    fn watch(&self, consensus: &Arc<dyn Consensus>, key: RevocableKey) -> Arc<KeyWatch> {
+        let (id, mut watches) = ((key.credential_key, key.id), self.0.lock());
         if let Some(watch) = watches.get(&id).and_then(Weak::upgrade) {
             return watch;
         }
         watches.retain(|_, watch| watch.strong_count() > 0);
         let revoked = CancellationToken::new();
-        let task = task::spawn(cancel_on_revocation(Arc::clone(consensus), id, revoked.clone()));
+        let task = task::spawn(cancel_on_revocation(Arc::clone(consensus), key, revoked.clone()));
         let watch = Arc::new(KeyWatch { revoked, _task: AbortOnDropHandle::new(task) });
         watches.insert(id, Arc::downgrade(&watch));
         watch
     }
 }
 
-async fn cancel_on_revocation(consensus: Arc<dyn Consensus>, id: u64, revoked: CancellationToken) {
+async fn cancel_on_revocation(consensus: Arc<dyn Consensus>, key: RevocableKey, revoked: CancellationToken) {
     let mut applied = consensus.state().watch();
-    while !is_revoked_in_log(&*consensus, id) {
+    while !has_ended(&*consensus, key) {
         if applied.changed().await.is_err() {
             return;
         }
@@ -79,7 +88,7 @@ pub(super) async fn until_revoked(
     record: CallRecord,
     handler: impl Future<Output = Response>,
 ) -> Response {
-    let watch = revocations.watches.watch(&revocations.consensus, key.id);
+    let watch = revocations.watches.watch(&revocations.consensus, key);
     let call = OpenCall { revocations, key, record, watch };
     match call.unless_revoked(handler).await {
         Err(refusal) => refusal.into_http(),

@@ -62,12 +62,19 @@ fn replica(weather: SimulatedOutcome, lag_ms: u64) -> axum::Router {
         .layer(axum::middleware::from_fn_with_state(revocations, check_revocation))
 }
 
+fn root_key(id: u64) -> RevocableKey {
+    RevocableKey {
+        id: Some(id),
+        application: None,
+        credential_key: 0,
+        needs_barrier: true,
+        style: ErrorStyle::Own,
+    }
+}
+
 async fn call(replica: &axum::Router, path: &str, id: u64) -> Code {
     let request = http::Request::post(path).header("grpc-timeout", "5S");
-    let request = request
-        .extension(RevocableKey { id, application: None, style: ErrorStyle::Own })
-        .body(Body::empty())
-        .unwrap();
+    let request = request.extension(root_key(id)).body(Body::empty()).unwrap();
     let response = replica.clone().oneshot(request).await.unwrap();
     Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code())
 }
@@ -123,7 +130,7 @@ async fn a_request_whose_body_completes_after_the_revocation_is_refused() {
             sleep(REVOCATION_LEASE).await;
             None::<(Result<Vec<u8>, Status>, Arc<LocalConsensus>)>
         });
-        let key = RevocableKey { id: KEY, application: None, style: ErrorStyle::Own };
+        let key = root_key(KEY);
         let request = http::Request::post(SETTLE).extension(key).body(Body::from_stream(late_end)).unwrap();
         let response = replica.oneshot(request).await.unwrap();
         let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());

@@ -402,7 +402,7 @@ pub const CATALOGUE: &[Metric] = &[
         "mux_guarantee_off",
         &["cause"],
         "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off`, \
-         `no_proxy`, `no_journal`, `no_fence` or `node_version`. `muxcli status` gives the remedy",
+         `no_proxy`, `no_journal`, `no_fence`, `node_version` or `key_rotation`. `muxcli status` gives the remedy",
     ),
     gauge(
         "mux_setting_fingerprint",
@@ -413,6 +413,11 @@ pub const CATALOGUE: &[Metric] = &[
         "mux_rejected_records",
         &[],
         "Records of the cluster's definition that this replica ignores because their MAC is wrong",
+    ),
+    gauge(
+        "mux_credential_key_missing",
+        &[],
+        "1 while this replica lacks the credential key that is in force, and so accepts no macaroon",
     ),
     gauge("mux_ready", &[], "1 if /readyz reports ready"),
     gauge(

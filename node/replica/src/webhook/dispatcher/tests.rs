@@ -15,7 +15,7 @@ use mux_raft::machine::command::{CancelScope, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::machine::sending::{self, AttemptTag, FailureReason, NewPayment, PaymentOrder, SendingCommand};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
-use muxd_lightning::keys::ClusterSeed;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use muxd_lightning::secrets::Issuer;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -31,6 +31,8 @@ struct Receiver {
     got: Mutex<Vec<(String, String)>>,
     /// The Lightning address in each accepted delivery.
     addresses: Mutex<Vec<Value>>,
+    /// The headers and the body of each delivery after the rejected ones.
+    requests: Mutex<Vec<(HeaderMap, String)>>,
     /// Number of deliveries to reject before accepting any.
     refuses: Mutex<u32>,
     /// The payment hash of an invoice whose deliveries are always rejected.
@@ -44,6 +46,7 @@ async fn hook(State(receiver): State<Arc<Receiver>>, headers: HeaderMap, body: S
         return StatusCode::INTERNAL_SERVER_ERROR;
     }
     assert!(headers.contains_key("webhook-signature"));
+    receiver.requests.lock().push((headers, body.clone()));
     let body: Value = serde_json::from_str(&body).unwrap();
     let text = |name: &str| body["data"][name].as_str().unwrap().to_owned();
     if receiver.dislikes.lock().as_ref() == Some(&text("payment_hash")) {
@@ -92,6 +95,14 @@ fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
 }
 
 fn lead_giving_up_after(consensus: &Arc<LocalConsensus>, give_up_after: Duration) -> JoinHandle<()> {
+    lead_with(consensus, give_up_after, Keyring::open(keys(), Vec::new()))
+}
+
+fn lead_with(
+    consensus: &Arc<LocalConsensus>,
+    give_up_after: Duration,
+    keyring: Arc<Keyring>,
+) -> JoinHandle<()> {
     let allowed = AllowedNetworks(vec!["127.0.0.1".parse().unwrap()]);
     let sender = Sender::new(allowed, None, Arc::new(SystemNetwork)).unwrap();
     let rules = DeliveryPolicy {
@@ -106,7 +117,7 @@ fn lead_giving_up_after(consensus: &Arc<LocalConsensus>, give_up_after: Duration
         has_fence: Box::new(|| false),
         failures: LatestFailures::default(),
         setup,
-        keys: keys(),
+        keyring,
         addresses: AddressDirectory::new(payees(), keys(), Arc::clone(consensus) as Arc<dyn Consensus>),
         consensus: Arc::clone(consensus) as Arc<dyn Consensus>,
         clock: Arc::new(SystemClock::new()),
@@ -184,6 +195,38 @@ async fn all_events_arrive_in_order_despite_receiver_failures_and_a_leader_chang
     let orders = orders(&receiver);
     assert_eq!(orders.len(), 40);
     assert!(orders.values().all(|order| order == &["OPEN", "CANCELED"]), "{orders:?}");
+}
+
+#[tokio::test]
+async fn deliveries_wait_for_a_missing_credential_key_and_have_both_signatures_only_during_the_overlap() {
+    use crate::credentials::{KEY_FILE, KeyFile};
+    use mux_raft::machine::definition::DefinitionCommand::SetCredentialKey;
+    let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
+    let (id, dir) = (register(&consensus, address), tempfile::tempdir().unwrap());
+    let (file, path) = (KeyFile::after(None, &mut rand::rng()), dir.path().join(KEY_FILE));
+    let keyring = Keyring::open(keys(), vec![path.clone()]);
+    consensus.commit(SetCredentialKey(file.phase()).into(), None);
+    add_and_cancel(&consensus, 0..1);
+    let _leader = lead_with(&consensus, SOON, Arc::clone(&keyring));
+    // Lets the dispatcher find the key missing.
+    tokio::task::yield_now().await;
+    std::fs::write(&path, file.to_text(&keys()).as_bytes()).unwrap();
+    keyring.reload().unwrap();
+    until("the deliveries of the overlap", || receiver.got.lock().len() == 2).await;
+    consensus.commit(SetCredentialKey(file.finished().phase()).into(), None);
+    add_and_cancel(&consensus, 1..2);
+    until("the later deliveries", || receiver.got.lock().len() == 4).await;
+
+    let secrets = [SigningKey::of(&keys(), id), SigningKey::of(&file.keys(&keys()), id)];
+    let verified = |(headers, body): &(HeaderMap, String)| {
+        let header = |name: &str| headers[name].to_str().unwrap().to_owned();
+        let time_s: u64 = header("webhook-timestamp").parse().unwrap();
+        let expected =
+            secrets.each_ref().map(|secret| secret.sign(&header("webhook-id"), time_s, body.as_bytes()));
+        expected.map(|expected| header("webhook-signature").split(' ').any(|given| given == expected))
+    };
+    let found: Vec<[bool; 2]> = receiver.requests.lock().iter().map(verified).collect();
+    assert_eq!(found, [[true, true], [true, true], [false, true], [false, true]]);
 }
 
 #[tokio::test]

@@ -60,7 +60,8 @@ impl ReloadFixture {
         let reloader = Reloader::new(ReloadTargets {
             api: api.clone(),
             api_files: Box::new(move || api_files.clone()),
-            client_ca: None,
+            client_ca: Box::new(|| Ok(None)),
+            credential_keys: Box::new(|| Ok(false)),
             raft: Box::new(move || outcomes.lock().pop_front().unwrap_or(Ok(false))),
             front_nodes: Box::new(move || vec![front.clone()]),
             ending: Box::new(move || watched.lock().clone()),

@@ -1,0 +1,235 @@
+//! `mux.v1.CredentialKeyService`, and the alarms of a rotation.
+
+use super::RpcResult;
+use super::certificates::pass_on;
+use super::context::{Context, deadline, fresh_request};
+use super::error::ApiError;
+use super::view::bytes;
+use futures::future::join_all;
+use mux_proto::mux::raft::v1::ReportRequest;
+use mux_proto::mux::raft::v1::relay_request::Call;
+use mux_proto::mux::v1::credential_key_service_server::CredentialKeyService;
+use mux_proto::mux::v1::{
+    Alarm, CredentialKeyStatus, GetCredentialKeyRequest, ReplicaCredentialKey, SetCredentialKeyRequest,
+};
+use mux_raft::machine::credential_key::KeyPhase;
+use mux_raft::machine::definition::DefinitionCommand;
+use mux_raft::machine::{State, level};
+use mux_raft::types::ReplicaId;
+use muxd_replica::audit;
+use muxd_replica::credentials::{KEY_REMEDY, KeyFile, ValidKeys};
+use muxd_replica::macaroon::{Bakery, REVOCATION_LEASE, credential_key_of};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Response, Status};
+
+/// The time for which a report waits for the key files, whose mount can hang.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The number of old credentials that a replica names.
+const NAMED_MAX: usize = 20;
+
+/// The implementation of `mux.v1.CredentialKeyService`.
+pub(crate) struct CredentialKeyApi(pub(crate) Arc<Context>);
+
+#[tonic::async_trait]
+impl CredentialKeyService for CredentialKeyApi {
+    async fn get_credential_key(
+        &self,
+        _: Request<GetCredentialKeyRequest>,
+    ) -> RpcResult<CredentialKeyStatus> {
+        Ok(status(logged_phase(&self.0).await?, Vec::new()))
+    }
+
+    async fn set_credential_key(
+        &self,
+        request: Request<SetCredentialKeyRequest>,
+    ) -> RpcResult<CredentialKeyStatus> {
+        audit::describe(&request, |set| format!("credential key {}, overlaps {}", set.number, set.overlaps));
+        let (context, deadline) = (&*self.0, deadline(request.metadata()));
+        let caller = credential_key_of(request.extensions());
+        let SetCredentialKeyRequest { number, fingerprint, overlaps, force } = request.into_inner();
+        if caller.is_some_and(|caller| caller != number) {
+            return Err(Status::permission_denied(format!(
+                "this call needs a macaroon of credential key {number}"
+            )));
+        }
+        let logged = logged_phase(context).await?;
+        let has_key =
+            |file: &KeyFile| file.phase().number == number && file.phase().fingerprint[..] == fingerprint[..];
+        let lacks_key = || ApiError::Unavailable(format!("this replica lacks credential key {number}"));
+        let file = context.keyring.newest_file().filter(has_key).ok_or_else(lacks_key)?;
+        let wanted = KeyPhase { overlaps, ..file.phase() };
+        let replicas = Box::pin(reports(context, wanted)).await;
+        if logged.rank() < wanted.rank() {
+            check_holders(context, &replicas, !overlaps && !force)?;
+        }
+        if logged.overlaps || logged.rank() < wanted.rank() {
+            Box::pin(advance(context, &file, overlaps, deadline)).await?;
+        }
+        Ok(status(context.read_cluster(State::credential_key), replicas))
+    }
+}
+
+fn status(phase: KeyPhase, replicas: Vec<ReplicaCredentialKey>) -> Response<CredentialKeyStatus> {
+    let KeyPhase { number, fingerprint, overlaps } = phase;
+    Response::new(CredentialKeyStatus { number, fingerprint: bytes(&fingerprint), overlaps, replicas })
+}
+
+/// Waits for a read barrier, and checks the feature level.
+async fn logged_phase(context: &Context) -> Result<KeyPhase, ApiError> {
+    context.consensus.read_barrier().await?;
+    if context.read_cluster(State::feature_level) < level::DEFINITION {
+        return Err(ApiError::Precondition(format!(
+            "a rotation needs feature level {}: upgrade every replica, and start or remove those that are unreachable",
+            level::DEFINITION
+        )));
+    }
+    Ok(context.read_cluster(State::credential_key))
+}
+
+/// Asks every member whether it has the key on its disk.
+async fn reports(context: &Context, wanted: KeyPhase) -> Vec<ReplicaCredentialKey> {
+    let members: Vec<ReplicaId> = context.consensus.status().borrow().members.keys().copied().collect();
+    let ask = |replica_id: ReplicaId| async move {
+        let call = Call::Report(ReportRequest { credential_key: true, ..Default::default() });
+        let (report, error) = match pass_on(context, replica_id, call).await {
+            Ok(response) => {
+                let report = response.credential_key.unwrap_or_default();
+                let error =
+                    if report.fingerprint[..] == wanted.fingerprint[..] { "" } else { "it lacks the key" };
+                (report, error.to_owned())
+            }
+            Err(status) => (ReplicaCredentialKey::default(), status.message().to_owned()),
+        };
+        ReplicaCredentialKey { replica_id, error, ..report }
+    };
+    join_all(members.into_iter().map(ask)).await
+}
+
+/// Returns this replica's report.
+pub(super) async fn report(context: &Context) -> ReplicaCredentialKey {
+    let keyring = Arc::clone(&context.keyring);
+    // The periodic reload logs an unusable file.
+    let _ = timeout(RELOAD_TIMEOUT, spawn_blocking(move || keyring.reload())).await;
+    let fingerprint = context.keyring.newest_file().map(|file| bytes(&file.phase().fingerprint));
+    let (fingerprint, old_credentials) = (fingerprint.unwrap_or_default(), context.old_credentials());
+    ReplicaCredentialKey { fingerprint, old_credentials, ..Default::default() }
+}
+
+/// Checks that a majority of the voters has the key. A member without it would accept the old credentials until it has
+/// caught up, so the end of the overlap `needs_all`.
+fn check_holders(
+    context: &Context,
+    replicas: &[ReplicaCredentialKey],
+    needs_all: bool,
+) -> Result<(), ApiError> {
+    let members = context.consensus.status().borrow().members.clone();
+    let has_key = |id: ReplicaId| replicas.iter().any(|one| one.replica_id == id && one.error.is_empty());
+    let voters: Vec<ReplicaId> =
+        members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id).collect();
+    let lacking = replicas.iter().filter(|one| !one.error.is_empty());
+    let lacking: Vec<String> =
+        lacking.map(|one| format!("replica {}: {}", one.replica_id, one.error)).collect();
+    let why = if voters.iter().filter(|id| has_key(**id)).count() <= voters.len() / 2 {
+        "a majority of the voters must have the key"
+    } else if needs_all && !lacking.is_empty() {
+        "the overlap ends only when every member has the key: repair or remove the others, or pass --force"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::Precondition(format!("{why} ({})", lacking.join("; "))))
+}
+
+/// Puts the key in force, signs the definition's records with it, and only then ends the overlap.
+async fn advance(
+    context: &Context,
+    file: &KeyFile,
+    overlaps: bool,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let set = |overlaps| DefinitionCommand::SetCredentialKey(KeyPhase { overlaps, ..file.phase() });
+    context.submit(set(true).into(), None, deadline).await?;
+    let key = file.keys(&context.keys).definition().clone();
+    for command in context.read_cluster(|state| context.definition.sign_again(state, &key)) {
+        context.submit(command.into(), fresh_request(), deadline).await?;
+    }
+    if !overlaps {
+        context.submit(set(false).into(), None, deadline).await?;
+        // After the lease, no replica accepts the old credentials.
+        sleep(REVOCATION_LEASE).await;
+    }
+    tracing::info!(number = file.phase().number, overlaps, "the credential key is in force");
+    Ok(())
+}
+
+impl Context {
+    /// Returns the keys of the valid credentials.
+    pub(super) fn valid_keys(&self) -> Result<ValidKeys, ApiError> {
+        let valid = self.read_cluster(|state| self.keyring.at(state));
+        valid.map_err(|missing| ApiError::Unavailable(missing.to_string()))
+    }
+
+    /// Returns the bakery for new macaroons. Only an RPC that is declared as `issuing` may use it.
+    pub(super) fn bakery(&self) -> Result<Bakery, ApiError> {
+        Ok(Bakery::new(&self.valid_keys()?.current.keys))
+    }
+
+    fn old_credentials(&self) -> Vec<String> {
+        let describe = |(root_key, idle): (Option<u64>, Duration)| {
+            let idle = idle.as_secs();
+            let Some(id) = root_key else { return format!("the admin token ({idle} s ago)") };
+            match self.read_cluster(|state| state.root_key_note(id).and_then(|note| note.application)) {
+                None => format!("root key {id} ({idle} s ago)"),
+                owner => {
+                    format!("root key {id} of application {} ({idle} s ago)", self.application_name(owner))
+                }
+            }
+        };
+        self.revocations.old_credentials().into_iter().take(NAMED_MAX).map(describe).collect()
+    }
+
+    /// Returns the summary and the remedy for a rotation that an operator has yet to finish.
+    pub(super) fn unfinished_rotation(&self) -> Option<(String, &'static str)> {
+        let (valid, logged) = (self.valid_keys().ok()?, self.read_cluster(State::credential_key));
+        if valid.newest_number() > logged.number {
+            let summary =
+                "A rotation of the credential key is incomplete, so the earlier credentials may be valid.";
+            return Some((summary.into(), KEY_REMEDY));
+        }
+        valid.other.as_ref()?;
+        let mut summary =
+            "The credentials from before the rotation of the credential key are still valid.".to_owned();
+        let (used, replica) = (self.old_credentials(), self.consensus.status().borrow().id);
+        if !used.is_empty() {
+            summary += &format!(" Replica {replica} has accepted {}.", used.join(", "));
+        }
+        Some((
+            summary,
+            "Give every client a new macaroon and every webhook receiver its new secret. Then run `muxcli keys finish`.",
+        ))
+    }
+
+    pub(super) fn missing_key_alarm(&self) -> Option<Alarm> {
+        let replica = self.consensus.status().borrow().id;
+        self.valid_keys().is_err().then(|| Alarm {
+            name: "MuxCredentialKeyMissing".into(),
+            critical: true,
+            summary: format!(
+                "Replica {replica} lacks the credential key. It settles HTLCs, but accepts no macaroon, and as the leader \
+                 it delivers no webhook."
+            ),
+            remedy: KEY_REMEDY.into(),
+        })
+    }
+
+    /// Updates the gauge of a missing credential key, and returns whether it is missing.
+    #[doc(hidden)]
+    pub fn record_missing_key(&self) -> bool {
+        let is_missing = self.valid_keys().is_err();
+        metrics::gauge!("mux_credential_key_missing").set(f64::from(u8::from(is_missing)));
+        is_missing
+    }
+}
