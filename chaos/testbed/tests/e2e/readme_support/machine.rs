@@ -405,6 +405,7 @@ fn scripts(base: &Path, demo: &Path) {
          [ \"$1 $2\" = 'bakemacaroon --save_to' ] || exit 1\n\
          file=$3\n\
          shift 3\n\
+         [ \"$1\" != --root_key_id ] || shift 2\n\
          case $file in mux-proxy.macaroon) echo '{2}';; *) echo '{0}';; esac >{1}\n\
          printf '%s\\n' \"$@\" | LC_ALL=C sort | diff {1} - >&2 && cp admin.macaroon \"$file\"\n",
         calls.join("\n"),
