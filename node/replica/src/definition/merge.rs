@@ -197,9 +197,10 @@ fn logged(
     if is_vetted && !reference::is_joined(access) {
         front.macaroon = reference::added_path(&front.macaroon);
     }
-    // Anybody can copy a marker, but only the owner of its macaroon can get it signed for an endpoint.
-    let file =
-        local.initial_files.get(node).filter(|file| is_signed && file.access.macaroon == access.macaroon);
+    // Anybody can copy a marker, but only the owner of its macaroon can get it signed for another endpoint.
+    let file = local.initial_files.get(node).filter(|file| {
+        file.access.macaroon == access.macaroon && (is_signed || file.access.endpoints == access.endpoints)
+    });
     let own = local.fronts.iter().find(|own| own.node == *node).filter(|_| file.is_some());
     let copied = own.and_then(|own| {
         reference::copied_path(&reference::name(node, access), &access.macaroon, &own.macaroon)

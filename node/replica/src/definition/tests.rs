@@ -323,6 +323,17 @@ fn a_marker_without_signed_terms_does_not_select_the_macaroon_of_an_initial_join
     assert!(reference::needs_join(&replica.effective().fronts[&NODE].macaroon));
 }
 
+#[test]
+fn an_initial_join_file_reaches_its_own_endpoints_although_a_retired_key_signed_the_terms() {
+    let (dir, tls_cert) = (tempfile::tempdir().unwrap(), certificate());
+    let local = with_alice(dir.path(), &tls_cert, true, true);
+    let (replica, rotated) = (Replica::new(local.clone()), Definition::new(local, key(2)));
+    replica.read(|own, state| own.initial_commands(state, 1)).into_iter().for_each(|one| replica.run(one));
+    let effective = replica.read(|_, state| rotated.refresh(state));
+    assert_eq!(effective.fronts, replica.effective().fronts);
+    assert!(!reference::needs_join(&effective.fronts[&NODE].macaroon) && effective.paying.is_empty());
+}
+
 fn by_path(address: &str, tls_cert: &str, is_budget_admin: bool) -> JoinRequest {
     let mut request = request(address, tls_cert, false, is_budget_admin);
     request.access.macaroon = "/lnd/admin.macaroon".into();
