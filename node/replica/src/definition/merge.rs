@@ -106,7 +106,11 @@ pub(super) fn merge(
         effective.fronts.extend(front.map(|front| (node, front)));
         effective.paying.extend(paying(local, state, &node, terms).map(|paying| (node, paying)));
     }
-    effective.has_logged_payer = effective.paying.keys().any(|node| local.paying_file(state, node).is_none());
+    // An ignored record counts too, because its node may have paid under an earlier credential key.
+    effective.has_logged_payer = records.joins.iter().any(|(node, signed)| {
+        signed.value.paying.as_ref().is_some_and(|paying| paying.macaroon.is_some())
+            && local.paying_file(state, node).is_none()
+    });
     effective
 }
 

@@ -168,6 +168,20 @@ fn a_node_without_its_raft_log_is_a_doubtful_payer_only_if_the_log_can_have_let_
 }
 
 #[test]
+fn a_node_whose_right_to_pay_a_retired_key_signed_is_a_doubtful_payer() {
+    let (dir, bob) = (tempfile::tempdir().unwrap(), NodePubkey([3; 33]));
+    let replica = Replica::new(with_alice(dir.path(), &certificate(), true, false));
+    let retired = Definition::new(LocalDefinition::default(), key(2));
+    let policy = FrontNodePolicy { scid: 2, ..POLICY };
+    let of_bob = JoinRequest { node: bob, alias: "bob".into(), policy, ..request("b:1", "B", true, true) };
+    let join = replica.read(|_, state| retired.join(state, of_bob)).unwrap();
+    replica.run(DefinitionCommand::Join(Box::new(join)));
+    let mut state = replica.read(|_, state| state.clone());
+    state.begin_lineage(Takeover { front_nodes: [NODE, bob].into(), ..Takeover::default() });
+    assert!(replica.definition.refresh(&state).doubtful_payers(&state).into_keys().eq([bob]));
+}
+
+#[test]
 fn a_record_with_another_key_or_for_other_endpoints_is_ignored_and_reported() {
     let replica = Replica::new(LocalDefinition::default());
     let forger = Definition::new(LocalDefinition::default(), key(2));
