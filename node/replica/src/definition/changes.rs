@@ -85,7 +85,10 @@ impl Definition {
             Some(marker) => {
                 // A renewal does not undo `front-node sending off`, nor outlast a right that only the configuration gave.
                 let is_own = |marker: &str| reference::replaced_by(marker).is_none();
-                let own = former.filter(|former| former.macaroon.as_deref().is_some_and(is_own));
+                // Terms with a wrong MAC can still withhold the right.
+                let stored =
+                    state.definition().joins.get(&node).and_then(|signed| signed.value.paying.as_ref());
+                let own = stored.filter(|stored| stored.macaroon.as_deref().is_some_and(is_own));
                 let is_on = !is_file_paying && own.is_none_or(|own| own.is_on);
                 Some(PayingTerms { macaroon: Some(marker), is_on })
             }

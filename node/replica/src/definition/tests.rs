@@ -140,6 +140,16 @@ fn a_node_whose_right_to_pay_is_withdrawn_keeps_its_macaroon_and_stays_off_after
 }
 
 #[test]
+fn a_right_to_pay_that_was_withdrawn_under_a_retired_key_stays_off_after_a_join() {
+    let replica = Replica::new(LocalDefinition::default());
+    replica.join(request("a:1", "A", true, true)).unwrap();
+    replica.set_sending(false);
+    let replica = Replica { definition: Definition::new(LocalDefinition::default(), key(2)), ..replica };
+    replica.join(request("a:1", "A", true, true)).unwrap();
+    assert!(!replica.effective().paying[&NODE].is_on);
+}
+
+#[test]
 fn a_reconciliation_reads_a_node_until_it_is_both_turned_off_and_removed() {
     for (is_on, is_present) in [(true, false), (false, true), (false, false)] {
         let replica = Replica::new(LocalDefinition::default());
