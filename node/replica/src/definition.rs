@@ -84,17 +84,10 @@ impl Definition {
         }
     }
 
-    /// Returns the number of the credential key that signs at this state, or `None` if the replica lacks it.
-    fn key_number(&self, state: &State) -> Option<u32> {
-        match &self.keys {
-            KeySource::Fixed(_) => Some(state.credential_key().number),
-            KeySource::Rotating(keyring) => keyring.at(state).ok().map(|keys| keys.current.number),
-        }
-    }
-
     /// Returns whether the replica has the key of this state. Otherwise a wrong MAC says nothing about a record.
     fn has_key_of(&self, state: &State) -> bool {
-        self.key_number(state) == Some(state.credential_key().number)
+        let KeySource::Rotating(keyring) = &self.keys else { return true };
+        keyring.at(state).is_ok_and(|keys| keys.current.number == state.credential_key().number)
     }
 
     pub fn local(&self) -> &LocalDefinition {
@@ -118,13 +111,14 @@ impl Definition {
 
     /// Computes the definition at this state.
     pub fn refresh(&self, state: &State) -> Arc<Effective> {
-        let mut cache = self.cache.lock();
+        let (has_key, mut cache) = (self.has_key_of(state), self.cache.lock());
         let mut effective = merge::merge(&self.local, &cache.certificates, &self.key(state), state);
-        if !self.has_key_of(state) {
+        if !has_key {
             effective.rejected.clear();
         }
         let effective = Arc::new(effective);
-        cache.effective = Some((state.definition().revision, Arc::clone(&effective)));
+        // The arrival of the key does not change the revision.
+        cache.effective = has_key.then(|| (state.definition().revision, Arc::clone(&effective)));
         effective
     }
 

@@ -26,12 +26,12 @@ impl Definition {
         let id = consensus.status().borrow().id;
         let pending = || consensus.state().read(|state| self.initial_commands(state, id));
         while !pending().is_empty() {
-            let is_possible = consensus
-                .state()
-                .read(|state| state.feature_level() >= level::DEFINITION && self.key_number(state).is_some());
+            let is_possible = consensus.state().read(|state| self.can_sign(state));
             let mut pause = POLL_INTERVAL;
             if is_possible && consensus.read_barrier().await.is_ok() {
-                for command in pending() {
+                // The barrier may have revealed a rotation whose key this replica lacks.
+                let signed = |state: &State| self.can_sign(state).then(|| self.initial_commands(state, id));
+                for command in consensus.state().read(signed).unwrap_or_default() {
                     if is_rejected(&*consensus, command).await {
                         pause = PAUSE_AFTER_REJECTION;
                     }
@@ -39,6 +39,10 @@ impl Definition {
             }
             sleep(pause).await;
         }
+    }
+
+    fn can_sign(&self, state: &State) -> bool {
+        state.feature_level() >= level::DEFINITION && self.has_key_of(state)
     }
 
     /// Returns once the cluster has the nodes of the initial join files, so that they work even if no file can be applied.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::{PayingNode, Security};
+use crate::credentials::{KEY_FILE, KeyFile};
 use crate::joined::reference;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
@@ -228,7 +229,6 @@ fn signing_again_makes_every_record_valid_under_the_new_key_only() {
 
 #[test]
 fn records_stay_valid_through_a_rotation_and_the_old_key_then_forges_none() {
-    use crate::credentials::{KEY_FILE, KeyFile};
     let replica = Replica::new(LocalDefinition::default());
     replica.join(request("a:1", "A", true, true)).unwrap();
     let (before, dir) = (replica.effective(), tempfile::tempdir().unwrap());
@@ -236,7 +236,7 @@ fn records_stay_valid_through_a_rotation_and_the_old_key_then_forges_none() {
     let (file, path) = (KeyFile::after(None, &mut rand::rng()), dir.path().join(KEY_FILE));
     let keyring = Keyring::open(Arc::clone(&seed), vec![path.clone()]);
     let rotating = Definition::with_keyring(LocalDefinition::default(), Arc::clone(&keyring));
-    let effective = || replica.read(|_, state| rotating.refresh(state));
+    let effective = || replica.read(|_, state| rotating.at(state));
 
     replica.run(DefinitionCommand::SetCredentialKey(file.phase()));
     assert!(effective().paying.is_empty() && effective().rejected.is_empty(), "the key is missing");
@@ -308,6 +308,25 @@ fn an_initial_join_file_is_applied_once_and_then_yields_to_the_raft_log() {
     replica.join(request("moved:1", "B", false, true)).unwrap();
     assert!(pending().is_empty());
     assert_eq!((replica.endpoint().address.as_str(), replica.effective().may_pay(&NODE)), ("moved:1", false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_initial_join_file_is_applied_only_once_the_replica_has_the_credential_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let seed = Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([1; 32])));
+    let (file, path) = (KeyFile::after(None, &mut rand::rng()), dir.path().join(KEY_FILE));
+    let keyring = Keyring::open(Arc::clone(&seed), vec![path.clone()]);
+    let local = with_alice(dir.path(), &certificate(), true, true);
+    let definition = Definition::with_keyring(local, Arc::clone(&keyring));
+    let log = Arc::new(LocalConsensus::new(1, 1_000));
+    log.commit(Command::raise_feature_level(), None);
+    log.commit(DefinitionCommand::SetCredentialKey(file.phase()).into(), None);
+    let apply = || Arc::clone(&definition).apply_initial(Arc::clone(&log) as _);
+    assert!(tokio::time::timeout(std::time::Duration::from_secs(1), apply()).await.is_err());
+    std::fs::write(&path, file.to_text(&seed).as_bytes()).unwrap();
+    keyring.reload().unwrap();
+    apply().await;
+    assert!(log.state().read(|state| definition.at(state)).may_pay(&NODE));
 }
 
 #[tokio::test(start_paused = true)]
