@@ -31,6 +31,7 @@ use muxd_front_node::{ClientIdentity, TlsNet};
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{Config, Security};
+use muxd_replica::credentials::Keyring;
 use muxd_replica::joined::JoinedNet;
 use payment_list::PaymentList;
 use rand::SeedableRng as _;
@@ -81,7 +82,7 @@ pub fn restore_with_copies(
     let request = RestoreRequest {
         replicas: &[(config_path.to_owned(), config.clone())],
         security,
-        keys: &ClusterKeys::derive(&security.seed(config)?),
+        keyring: config.keyring(Arc::new(ClusterKeys::derive(&security.seed(config)?))),
         seed_source: &security.seed_source(config),
         backup: &backup,
         copies,
@@ -102,7 +103,7 @@ pub struct RestoreRequest<'a> {
     /// The configuration of each member of the new cluster, with its path. The first one's front nodes are read.
     pub replicas: &'a [(PathBuf, Config)],
     pub security: &'a Security,
-    pub keys: &'a ClusterKeys,
+    pub keyring: Arc<Keyring>,
     /// Where the seed is from, for messages.
     pub seed_source: &'a str,
     pub backup: &'a dyn BackupSource,
@@ -122,6 +123,7 @@ impl RestoreRequest<'_> {
     /// In a dry run, the caller supplies a temporary data directory, and removes it.
     pub fn run(&self) -> anyhow::Result<RestoreReport> {
         let members = self.members()?;
+        self.keyring.reload()?;
         let backup = VerifiedBackup::new(self.backup).map_err(anyhow::Error::msg)?;
         self.check_label(&backup.summary.header)?;
         let (mut options, mut divergence) = (self.options, None);
@@ -172,7 +174,7 @@ impl RestoreRequest<'_> {
 
     fn check_label(&self, header: &BackupHeader) -> anyhow::Result<()> {
         let (backup, found, own) =
-            (self.backup.path().display(), &header.label, self.keys.node_pubkey().to_string());
+            (self.backup.path().display(), &header.label, self.keyring.seed_keys().node_pubkey().to_string());
         if header.at.index == 0 {
             bail!(
                 "{backup} is empty: replica {} had no data when it was saved. Use a backup from another replica",
@@ -202,7 +204,7 @@ impl RestoreRequest<'_> {
         divergence: Option<&str>,
     ) -> Result<RestoreReport, RestoreError> {
         let (cluster, keys, RestoredMember { replica, address, data_dir }) =
-            (&self.config().cluster, self.keys, members[0].clone());
+            (&self.config().cluster, &**self.keyring.seed_keys(), members[0].clone());
         let cluster_id =
             if options.is_dry_run { rand::random() } else { keys.cluster_id(&cluster.name, cluster.network) };
         let plan = RestorePlan {
@@ -217,14 +219,12 @@ impl RestoreRequest<'_> {
         // A proxy with `lnd.client_ca` requires a replica's certificate.
         let net = TlsNet::with_identity(ClientIdentity::new(&raft.tls_cert, &raft.tls_key));
         let clock = OffsetClock::new(NodeWiring::default().clock, self.overrides.wall_offset_ms);
-        let keyring = self.config().keyring(Arc::new(keys.clone()));
-        keyring.reload().map_err(|error| RestoreError::Refused(format!("{error:#}")))?;
         let sources = JournalSources {
             links: &links,
             security: self.security,
             net: Arc::new(JoinedNet { net, macaroons: None }),
             keys,
-            keyring: Some(keyring),
+            keyring: Some(Arc::clone(&self.keyring)),
             copies: self.copies,
         };
         let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));

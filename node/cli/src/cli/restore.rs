@@ -17,6 +17,7 @@ use muxd_server::restore::{JournalCopy, RecoveryOptions, RestoreReport, RestoreR
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -151,18 +152,19 @@ fn restore(
         None => (args.config.iter().cloned().collect(), None),
     };
     let (mut replicas, security) = load_all(&configs, &args.overrides)?;
-    if let Some(work) = work.as_ref().filter(|_| args.dry_run) {
-        replicas.truncate(1);
-        // Renewed certificates are in the replica's own data directory.
-        replicas[0].1 = replicas[0].1.clone().with_renewed_certificates();
-        replicas[0].1.raft.data_dir = work.path.join("dry-run");
-    }
     let (seed, seed_source) = match seed {
         Some(seed) => seed,
         None => {
             (security.seed(&replicas[0].1).map_err(anyhow::Error::msg)?, security.seed_source(&replicas[0].1))
         }
     };
+    // Delivered keys and renewed certificates are in the replica's own data directory.
+    let keyring = replicas[0].1.keyring(Arc::new(ClusterKeys::derive(&seed)));
+    if let Some(work) = work.as_ref().filter(|_| args.dry_run) {
+        replicas.truncate(1);
+        replicas[0].1 = replicas[0].1.clone().with_renewed_certificates();
+        replicas[0].1.raft.data_dir = work.path.join("dry-run");
+    }
     let copies: Vec<Box<dyn JournalCopy>> =
         args.journal.iter().map(|copy| Box::new(copy.clone()) as _).collect();
     let replay = ReplayLimit {
@@ -172,7 +174,7 @@ fn restore(
     let request = RestoreRequest {
         replicas: &replicas,
         security: &security,
-        keys: &ClusterKeys::derive(&seed),
+        keyring,
         seed_source: &seed_source,
         backup: &BackupFile { path: &args.backup, identity: args.identity.as_deref(), formats },
         copies: &copies,

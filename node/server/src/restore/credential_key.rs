@@ -13,8 +13,8 @@ impl JournalSources<'_> {
             return Ok(());
         }
         Err(RestoreError::Refused(format!(
-            "the cluster has rotated its credential key, and key {number} is missing. Nothing was changed. Use the recovery \
-             file from after that rotation. With --config, put {KEY_FILE} from the cluster directory next to the seed file"
+            "the cluster has rotated its credential key, and key {number} is missing: use the recovery file from after that \
+             rotation. With --config, put {KEY_FILE} from the cluster directory next to the seed file"
         )))
     }
 

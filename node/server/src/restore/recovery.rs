@@ -84,6 +84,7 @@ impl JournalSources<'_> {
         }
         let logs = self.read_logs(state, &mut replay).await?;
         replay.apply(state, archive)?;
+        self.require_credential_key(state)?;
 
         let (replayed, last_copied) = ((state.origin(), state.chain_hash()), replay.last_copied());
         let is_definition_confirmed = replay.is_definition_confirmed();

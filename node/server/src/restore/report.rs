@@ -3,6 +3,7 @@
 use super::{Recovered, RestoreRequest};
 use mux_raft::backup::{RecoveryReport, RestoreSummary};
 use mux_raft::machine::State;
+use mux_raft::machine::credential_key::KeyPhase;
 use mux_raft::machine::level::version_of;
 use mux_raft::types::PaymentHash;
 use muxd_common::input::shown::line;
@@ -155,22 +156,20 @@ impl Report<'_> {
     }
 
     fn credential_key(&self) -> String {
-        let phase = self.state.credential_key();
-        let previous =
-            if phase.overlaps { "are valid until you run `muxcli keys finish`" } else { "stay invalid" };
-        let text = format!(
-            "\nThe cluster has credential key {}. The previous key's credentials {previous}.\n",
-            phase.number
-        );
-        match (phase.number, &self.definition.rejected[..]) {
-            (0, _) => String::new(),
-            (_, []) => text,
-            (_, rejected) => format!(
-                "{text}WARNING: that key has not signed these records, so they are ignored: {}. Write them again with \
-                 `muxcli front-node join` or `muxcli settings --webhooks-allow`.\n",
-                rejected.join(", ")
-            ),
+        let KeyPhase { number, overlaps, .. } = self.state.credential_key();
+        if number == 0 {
+            return String::new();
         }
+        let previous = if overlaps { "are valid until you run `muxcli keys finish`" } else { "stay invalid" };
+        let remedy = if self.definition.rejected.is_empty() {
+            ""
+        } else {
+            " A record from before the rotation has a wrong MAC: write it again with `muxcli front-node join` or `muxcli \
+             settings --webhooks-allow`."
+        };
+        format!(
+            "\nThe cluster has credential key {number}. The previous key's credentials {previous}.{remedy}\n"
+        )
     }
 
     fn next_steps(&self) -> String {

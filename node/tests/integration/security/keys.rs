@@ -109,6 +109,9 @@ fn a_restore_requires_the_key_and_no_earlier_backup_revives_the_old_credentials(
     replica.run("muxcli keys finish").is(0, "are refused");
     replica.process = None;
 
+    // A replica on its own machine has the key only in its data directory.
+    fs::remove_file(replica.path("replica-1/credential-keys")).unwrap();
+    replica.run(&format!("muxd restore --config {CONFIG} --dry-run during")).is(0, "stay invalid");
     replica.run("muxd restore --recovery-file old.toml --dir new during").is(64, "key 1 is missing");
     assert!(!replica.path("new").exists());
     for backup in ["before", "during"] {
