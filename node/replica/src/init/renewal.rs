@@ -152,20 +152,17 @@ pub async fn renew_certificates(
 ///
 /// # Errors
 /// They were not, or that cannot be determined.
-pub async fn require_replaced_keys(
-    dir: &Path,
-    connections: &[Box<dyn CertificateConnection>],
-) -> anyhow::Result<()> {
+pub fn require_replaced_keys(dir: &Path) -> anyhow::Result<()> {
     let directory = ClusterDirectory::open(dir)?;
-    let members = Members::discover(connections, &directory).await?;
     ensure!(
         directory.has_replaced_keys_within(REPLACED_DAYS_MAX) && !directory.is_replacing(),
         "the TLS keys have not been replaced in the last {REPLACED_DAYS_MAX} days: first run `muxcli certificates renew \
          --replace-keys`"
     );
     ensure!(
-        !directory.has_issuer(&members.api_certificates(), ApiIssuer::Former),
-        "the API still has its old key: give api.pem to every client, and run `muxcli certificates renew --clients-updated`"
+        !directory.trusts_former_api_key(),
+        "a replica may still have the old API key: give api.pem to every client, and run `muxcli certificates renew \
+         --clients-updated` while every member responds"
     );
     Ok(())
 }

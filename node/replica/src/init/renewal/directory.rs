@@ -109,6 +109,12 @@ impl ClusterDirectory {
         self.raft_ca.is_successor_within(days)
     }
 
+    /// Returns whether `api.pem` has an earlier certificate, which stays until every member has reported its successor.
+    pub(super) fn trusts_former_api_key(&self) -> bool {
+        let Some(ca) = &self.api_ca else { return false };
+        self.given.iter().any(|given| is_own(given) && !given.is_issued_by(&ca.own))
+    }
+
     pub(super) fn has_expiring_ca(&self) -> bool {
         self.api_ca.iter().chain([&self.raft_ca]).any(CertificateAuthority::expires_soon)
     }

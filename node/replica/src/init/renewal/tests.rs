@@ -449,12 +449,15 @@ async fn credential_keys_follow_the_tls_keys_and_reach_every_member_and_every_la
     use crate::init::{KeyDirectory, SecretName, secret_of, secret_of_recovery_file};
     let cluster = TestCluster::new();
     let connections: [Box<dyn CertificateConnection>; 1] = [Box::new(cluster.connection.clone())];
-    for (mode, refusal) in [(ReplaceKeys, "--replace-keys"), (ClientsUpdated, "--clients-updated")] {
-        let error = require_replaced_keys(&cluster.dir, &connections).await.unwrap_err();
-        assert!(error.to_string().contains(refusal), "{error}");
-        cluster.renew(mode).await;
-    }
-    require_replaced_keys(&cluster.dir, &connections).await.unwrap();
+    let refusal = || require_replaced_keys(&cluster.dir).unwrap_err().to_string();
+    assert!(refusal().contains("--replace-keys"));
+    cluster.renew(ReplaceKeys).await;
+    cluster.stop(3);
+    cluster.renew(ClientsUpdated).await;
+    assert!(refusal().contains("--clients-updated"), "replica 3 has the old API key");
+    cluster.start(3);
+    cluster.renew(ClientsUpdated).await;
+    require_replaced_keys(&cluster.dir).unwrap();
 
     KeyDirectory::open(&cluster.dir).unwrap().add_key().unwrap();
     let (content, raft) = (cluster.file(KEY_FILE), cluster.raft(1));
