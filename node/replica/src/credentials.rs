@@ -4,8 +4,10 @@
 //!
 //! * `file`: the file `credential-keys`.
 //! * `keyring`: combines a replica's files with the Raft log.
+//! * `handover`: finds a leader that has the key.
 
 mod file;
+mod handover;
 mod keyring;
 #[cfg(test)]
 mod tests;

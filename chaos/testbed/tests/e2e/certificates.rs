@@ -162,7 +162,7 @@ async fn a_replica_that_misses_a_key_rotation_accepts_no_macaroon_but_settles_un
     keys(&world, &operator, &["finish"], 1, "--force").await;
     keys(&world, &operator, &["finish", "--force"], 1, "the admin token").await;
 
-    world.step("the replica returns without the key, and settles an earlier invoice as the leader");
+    world.step("the replica returns without the key, and does not stay the leader");
     world.cluster.restart_replica(2).unwrap();
     wait_until("doctor names the replica", || async {
         let report = world.try_cli(0, &["doctor"]).await.out;
@@ -172,6 +172,12 @@ async fn a_replica_that_misses_a_key_rotation_accepts_no_macaroon_but_settles_un
     .await;
     wait_until("replica 3 leads", || async {
         world.try_cli(0, &["transfer-leader", "3"]).await.done().then_some(())
+    })
+    .await;
+    wait_until("a replica with the key leads", || async {
+        let status = world.try_cli(0, &["status", "--json"]).await.out;
+        let status: serde_json::Value = serde_json::from_str(&status).ok()?;
+        matches!(status["leader"].as_u64(), Some(1 | 2)).then_some(())
     })
     .await;
     world.pay_settled(PaymentPlan::new("from before the rotation", earlier_invoice, 2)).await;

@@ -218,8 +218,7 @@ impl Context {
             name: "MuxCredentialKeyMissing".into(),
             critical: true,
             summary: format!(
-                "Replica {replica} lacks the credential key. It settles HTLCs, but accepts no macaroon, and as the leader \
-                 it delivers no webhook."
+                "Replica {replica} lacks the credential key. It settles HTLCs, but accepts no macaroon."
             ),
             remedy: KEY_REMEDY.into(),
         })

@@ -116,6 +116,7 @@ impl Dispatcher {
             // Without the credential key, the events wait. Failed attempts would make them dead letters.
             if self.consensus.state().read(|state| self.keyring.at(state).is_err()) {
                 sleep(IDLE_INTERVAL).await;
+                Box::pin(self.keyring.hand_over_if_missing(&*self.consensus)).await;
                 continue;
             }
             // Mark the state as seen before reading it, so that no change is missed.
