@@ -84,6 +84,7 @@ async fn rotate(client: &mut Client, args: RotateAppArgs, as_json: bool) -> Resu
     let request =
         proto::RotateApplicationRequest { application: application.id, root_key_id, keep_old: args.keep_old };
     let result = if application.budget.is_some() && !args.receive_only {
+        client.become_budget_admin()?;
         let rotate = async |api: &mut ApplicationApi, request| {
             api.rotate_paying_application(request).await.map_err(explain_denial)
         };

@@ -68,8 +68,10 @@ fn an_administrator_cannot_obtain_a_macaroon_that_pays() {
     replica.remote("admin.macaroon", &format!("app add desk {BUDGET}")).is(1, "muxd bake-budget-admin");
     replica.as_budget_admin(&format!("app add desk {BUDGET} --grant webhooks")).is(1, "cannot grant");
     replica.as_budget_admin(&format!("app add desk {BUDGET} --root-key-id 7")).is(0, "desk.macaroon");
-    replica.local("app rotate desk").is(1, "muxd bake-budget-admin");
+    replica.remote("admin.macaroon", "app rotate desk").is(1, "muxd bake-budget-admin");
     replica.local("app rotate desk --receive-only --root-key-id 7").is(0, "desk-7.macaroon");
+    // With --config, muxcli has the seed.
+    replica.local("app rotate desk --keep-old --root-key-id 6").is(0, "desk-6.macaroon");
 
     replica.local("app add shop").is(0, "shop.macaroon");
     replica.local(&format!("app set shop {BUDGET}")).is(1, "muxd bake-budget-admin");
@@ -81,6 +83,7 @@ fn an_administrator_cannot_obtain_a_macaroon_that_pays() {
         (2, "shop-8.macaroon", "sending is off on this replica"),
         (3, "desk-7.macaroon", "this credential has no budget"),
         (4, "shop.macaroon", "this credential has no budget"),
+        (5, "desk-6.macaroon", "sending is off on this replica"),
     ] {
         replica.remote(macaroon, &format!("pay {} --yes", foreign_invoice(number, Some(1_000)))).is(1, part);
     }

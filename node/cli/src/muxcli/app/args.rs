@@ -43,7 +43,7 @@ pub enum AppCommand {
     /// Save a new macaroon, and revoke the application's others. Its data and budget stay.
     ///
     /// The default file is NAME.macaroon, or NAME-ROOTKEY.macaroon if that exists.
-    /// With a budget, this needs --receive-only or the macaroon from `muxd bake-budget-admin`.
+    /// With a budget, this needs --receive-only, --config or the macaroon from `muxd bake-budget-admin`.
     Rotate(RotateAppArgs),
     /// Revoke an application's macaroons, disable its offers, and delete its budget, webhooks and Lightning addresses.
     /// Its invoices and payments stay.
