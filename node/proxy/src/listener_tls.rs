@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The interval between checks for changed files.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between checks for changed files. A join with LND's new certificate fails until it is loaded.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The contents of `lnd.tls_cert`, `lnd.tls_key` and `lnd.client_ca`.
 struct TlsFiles {
