@@ -1,10 +1,12 @@
 //! Follows docs/getting-started.md word for word, with the LND nodes alice and carol, and the CLN node bob.
 //!
 //! The nodes run next to their chain and their payer. Their directories and LND's gRPC port appear on their machines at the
-//! usual places.
+//! usual places. `jobs` goes on with the routine jobs, in which bob can also be an LND.
 
+mod jobs;
 mod machines;
 mod page;
+mod shell;
 
 use super::{
     Backend, CAPACITY, Cln, Lnd, Network, PAYER, PERMISSIONS, SendPayment, TIMEOUT, rpc, wait_until,
@@ -19,6 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+const GUIDE: &str = "getting-started.md";
 const ONE_MACHINE: &str = "On one machine";
 const SEPARATE_MACHINES: &str = "On separate machines";
 const CHECK: &str = "Check the cluster";
@@ -34,7 +37,7 @@ const SENT_SAT: i64 = 1_000;
 
 #[test]
 fn the_first_payment_takes_at_most_ten_commands_and_no_edited_file() {
-    let page = Page::read();
+    let page = Page::read(GUIDE);
     assert_eq!(
         page.sections(),
         ["Prepare the nodes", ONE_MACHINE, SEPARATE_MACHINES, CHECK, SEND, ADD, UPGRADE]
@@ -54,7 +57,7 @@ async fn the_getting_started_guide_succeeds_on_separate_machines(backend: Backen
 }
 
 async fn follow_guide(backend: Backend, section: &str) {
-    let page = Page::read();
+    let page = Page::read(GUIDE);
     assert!(page.commands(section).len() <= 10);
     let network = Box::pin(start_nodes(backend, &page)).await;
     let mut reader = Reader::new(network, page, section == ONE_MACHINE).await;
@@ -79,8 +82,7 @@ async fn follow_guide(backend: Backend, section: &str) {
     reader.receive_through("carol").await;
 
     // An earlier version baked fewer permissions.
-    let alice = &reader.network.fronts[reader.index_of("alice")];
-    reader.network.bake_to("mux-proxy/link.macaroon", alice, PERMISSIONS).await;
+    reader.network.bake_to("mux-proxy/link.macaroon", reader.lnd("alice"), PERMISSIONS).await;
     let join_file = reader.machines.home(FIRST).join("alice.join");
     let before = fs::read(&join_file).unwrap();
     reader.follow(UPGRADE).await;
@@ -93,10 +95,7 @@ async fn follow_guide(backend: Backend, section: &str) {
     reader.wait_sent(2).await;
     reader.follow(CHECK).await;
 
-    let Reader { mut machines, network, .. } = reader;
-    machines.assert_running();
-    drop(machines);
-    network.end().await;
+    Box::pin(reader.end()).await;
 }
 
 /// Starts the nodes, each with a channel from the payer that has liquidity in both directions.
@@ -108,12 +107,17 @@ async fn start_nodes(backend: Backend, page: &Page) -> Network {
         replica.process.kill().await.unwrap();
     }
     let (dir, demo) = (network.dir.0.path().to_owned(), network.cluster.options().executable.clone());
-    fs::create_dir(dir.join("alice")).unwrap();
-    fs::write(dir.join("alice/lnd.conf"), page.lnd_conf()).unwrap();
-    let alice = Lnd::start(of_lnd, &dir, "alice", &network.fronts_chain, &[]).await;
-    network.fronts.push(alice);
-    let bob = Cln::start(backend, &dir, "bob", &network.fronts_chain, Some(&demo), &[]).await;
-    network.cln_fronts.push(bob);
+    for name in ["alice", "bob"] {
+        if name == "bob" && backend.is_cln() {
+            let cln = Cln::start(backend, &dir, name, &network.fronts_chain, Some(&demo), &[]).await;
+            network.cln_fronts.push(cln);
+        } else {
+            fs::create_dir(dir.join(name)).unwrap();
+            fs::write(dir.join(name).join("lnd.conf"), page.lnd_conf()).unwrap();
+            let lnd = Lnd::start(of_lnd, &dir, name, &network.fronts_chain, &[]).await;
+            network.fronts.push(lnd);
+        }
+    }
     network.fund().await;
     for front in network.front_nodes() {
         let open =
@@ -140,7 +144,9 @@ impl Reader {
         let mut machines =
             Machines::start(dir.join("machines"), names, &network.cluster.options().executable).await;
         let machine_of = |node: &'static str| if has_one_machine { FIRST } else { node };
-        symlink(dir.join("bob"), machines.home(machine_of("bob")).join(".lightning")).unwrap();
+        for cln in &network.cln_fronts {
+            symlink(dir.join(cln.name), machines.home(machine_of(cln.name)).join(".lightning")).unwrap();
+        }
         for lnd in &network.fronts {
             let (name, port) = if has_one_machine && lnd.name == "carol" {
                 fs::write(dir.join("carol/lnd.conf"), "[Application Options]\nrpclisten=localhost:10050\n")
@@ -155,6 +161,13 @@ impl Reader {
             machines.forward(machine_of(lnd.name), lnd.listener.port(), lnd.listener.port()).await;
         }
         Self { machines, network, page, has_one_machine }
+    }
+
+    async fn end(self) {
+        let Self { mut machines, network, .. } = self;
+        machines.assert_running();
+        drop(machines);
+        network.end().await;
     }
 
     /// Enters a section's commands, and returns the output of the last one.
@@ -192,7 +205,7 @@ impl Reader {
             let rpc::CreatedInvoice { payment_request, .. } = created.unwrap();
             line = line.replace("lnbc…", &payment_request);
         }
-        let output = self.machines.run(&machine, &line).await.unwrap_or_else(|failure| panic!("{failure}"));
+        let output = self.machines.shell(&machine).output(&line).await;
         println!("{output}");
         output
     }
@@ -222,7 +235,14 @@ impl Reader {
         .await;
     }
 
-    async fn receive_through(&mut self, node: &str) {
+    /// Creates an invoice, has it paid through one front node, and returns the settled invoice.
+    async fn receive_through(&mut self, node: &str) -> Value {
+        let invoice = self.invoice_through(node).await;
+        Box::pin(self.pay(&invoice, node)).await
+    }
+
+    /// Creates an invoice that has a route hint for this front node.
+    async fn invoice_through(&mut self, node: &str) -> String {
         let pubkey = self.network.front(self.index_of(node)).pubkey.clone();
         let names_node = |created: &Value| {
             let invoice: lightning_invoice::Bolt11Invoice =
@@ -234,21 +254,26 @@ impl Reader {
                 .any(|hop| hop.src_node_id.to_string() == pubkey)
         };
         let created = self.wait_for("invoice add 2500sat", names_node).await;
-        self.pay(created["payment_request"].as_str().unwrap(), node).await;
+        created["payment_request"].as_str().unwrap().to_owned()
     }
 
-    /// Pays the invoice in a command's output through one front node, and waits until the cluster has the money.
-    async fn pay(&mut self, output: &str, node: &str) {
+    /// Pays the invoice in a command's output through one front node, and returns it once the cluster has the money.
+    async fn pay(&mut self, output: &str, node: &str) -> Value {
         self.network.step(&format!("the payer pays through {node}"));
-        let invoice = output.split_whitespace().find(|word| word.starts_with("lnbcrt")).unwrap();
+        let invoice = invoice_in(output);
+        let amount_msat =
+            invoice.parse::<lightning_invoice::Bolt11Invoice>().unwrap().amount_milli_satoshis();
+        // The payer forgets a failure at this node, and prefers it from now on.
+        let payer = &self.network.payers[0].client;
+        payer.call::<_, ()>("/routerrpc.Router/ResetMissionControl", ()).await.unwrap();
         let outgoing_chan_ids = vec![self.network.channel_to(self.index_of(node)).await];
         let request = SendPayment { outgoing_chan_ids, ..SendPayment::for_request(invoice.to_owned()) };
-        let payment =
-            tokio::time::timeout(TIMEOUT, self.network.payers[0].client.pay(request)).await.unwrap().unwrap();
+        let payment = tokio::time::timeout(TIMEOUT, payer.pay(request)).await.unwrap().unwrap();
         assert!(payment.succeeded(), "{payment:?}");
-        let is_settled =
-            |invoice: &Value| invoice["state"] == "settled" && invoice["amount_received_msat"] == 2_500_000;
-        self.wait_for(&format!("invoice show {}", payment.payment_hash), is_settled).await;
+        let is_settled = |invoice: &Value| {
+            invoice["state"] == "settled" && invoice["amount_received_msat"].as_u64() == amount_msat
+        };
+        self.wait_for(&format!("invoice show {}", payment.payment_hash), is_settled).await
     }
 
     /// Waits until the payer's node has received this many payments from the cluster.
@@ -265,6 +290,16 @@ impl Reader {
     fn index_of(&self, node: &str) -> usize {
         self.network.front_nodes().position(|front| front.name == node).unwrap()
     }
+
+    fn lnd(&self, node: &str) -> &Lnd {
+        &self.network.fronts[self.index_of(node)]
+    }
+}
+
+/// Returns the payment request in a command's output.
+fn invoice_in(output: &str) -> &str {
+    let found = output.split_whitespace().find(|word| word.starts_with("lnbcrt") || word.starts_with("lnsb"));
+    found.unwrap_or_else(|| panic!("this output has no invoice:\n{output}"))
 }
 
 /// Returns the JSON object in a command's output, which may also have warnings.

@@ -34,7 +34,12 @@ def serve():
     while True:
         client, _ = listener.accept()
         server, address = endpoint(sys.argv[2])
-        server.connect(address)
+        try:
+            server.connect(address)
+        except OSError:
+            # The server is down, and may return.
+            client.close()
+            continue
         spawn(copy, client, server)
         spawn(copy, server, client)
 

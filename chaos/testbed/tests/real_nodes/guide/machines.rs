@@ -1,19 +1,19 @@
 //! Machines on which a test types commands. Each is a network namespace with a home directory, and reaches only the others.
 
-use super::super::{TIMEOUT, wait_until};
+use super::super::wait_until;
+use super::shell::{Shell, enter, read, spawn};
 use mux_testbed::cluster::{Executable, Process};
-use std::{
-    collections::BTreeMap,
-    fs,
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-};
+use mux_testbed::real::{LND_0_21, on_path};
+use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
 /// Keeps a shell's namespaces alive until the test ends.
 const HOLD: &str = "echo ready && exec cat";
 
 /// Stands in for `scp`: `NAME.example:` is that machine's home directory.
 const SCP: &str = r#"exec cp $(printf '%s\n' "$@" | sed 's|^\(.*\)\.example:|../\1/|')"#;
+
+/// The machines' `/etc/passwd`. It names no home directory, because `lncli` would prefer that to `HOME`.
+const PASSWD: &str = "root:x:0:0:::/bin/sh\n";
 
 /// How many lines of each running command's output a failed test prints.
 const LOG_LINES: usize = 60;
@@ -24,30 +24,26 @@ pub struct Machines {
     pids: BTreeMap<&'static str, u32>,
     /// The command lines that keep running.
     running: Vec<(String, Process)>,
-    started: usize,
 }
 
 impl Machines {
     /// Creates machines named `NAME.example`, with `muxd` and `muxcli` installed.
     pub async fn start(dir: PathBuf, names: &[&'static str], demo: &Executable) -> Self {
         fs::create_dir_all(dir.join("bin")).unwrap();
-        let program = |name: &str| format!("exec '{}' __{name} \"$@\"", demo.path().display());
-        for (name, script) in
-            [("muxd", program("muxd")), ("muxcli", program("muxcli")), ("scp", SCP.to_owned())]
-        {
-            let file = dir.join("bin").join(name);
-            fs::write(&file, format!("#!/bin/sh\n{script}\n")).unwrap();
-            fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
-        }
+        fs::write(dir.join("passwd"), PASSWD).unwrap();
         fs::write(dir.join("forward.py"), include_str!("forward.py")).unwrap();
         let hosts: Vec<_> =
             names.iter().zip(1..).map(|(name, at)| format!("192.0.2.{at} {name}.example\n")).collect();
         fs::write(dir.join("hosts"), format!("127.0.0.1 localhost\n{}", hosts.concat())).unwrap();
 
-        let mut this = Self { dir, pids: BTreeMap::new(), running: Vec::new(), started: 0 };
+        let mut this = Self { dir, pids: BTreeMap::new(), running: Vec::new() };
+        for name in ["muxd", "muxcli"] {
+            this.install(name, &format!("exec '{}' __{name} \"$@\"", demo.path().display()));
+        }
+        this.install("scp", SCP);
         let switch = format!(
-            "unshare --map-root-user --net --mount sh -c 'mount --bind {}/hosts /etc/hosts && \
-             ip link add switch up type bridge && {HOLD}'",
+            "unshare --map-root-user --net --mount sh -c 'mount --bind {0}/hosts /etc/hosts && \
+             mount --bind {0}/passwd /etc/passwd && ip link add switch up type bridge && {HOLD}'",
             this.dir.display()
         );
         let switch = this.start_helper(&switch).await;
@@ -65,6 +61,26 @@ impl Machines {
         this
     }
 
+    /// Installs the `lncli` that is next to `lnd`, or else on the PATH.
+    pub fn install_lncli(&self, network: &str) {
+        let sibling = LND_0_21.program().ok().map(|lnd| lnd.with_file_name("lncli"));
+        let Some(lncli) = sibling.filter(|file| file.is_file()).or_else(|| on_path("lncli")) else {
+            panic!("lncli is missing: put it next to lnd, or on the PATH");
+        };
+        self.install("lncli", &format!("exec '{}' --network {network} \"$@\"", lncli.display()));
+    }
+
+    fn install(&self, name: &str, script: &str) {
+        let file = self.dir.join("bin").join(name);
+        fs::write(&file, format!("#!/bin/sh\n{script}\n")).unwrap();
+        fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    pub fn shell(&self, machine: &str) -> Shell {
+        let (dir, home) = (self.dir.clone(), self.home(machine));
+        Shell { machine: machine.to_owned(), home, dir, pid: self.pids[machine] }
+    }
+
     pub fn home(&self, machine: &str) -> PathBuf {
         self.dir.join("home").join(machine)
     }
@@ -72,27 +88,20 @@ impl Machines {
     /// Makes a port on the test's loopback interface appear on a machine's.
     pub async fn forward(&mut self, machine: &str, port: u16, outside: u16) {
         let forward = format!("python3 {}/forward.py", self.dir.display());
-        let socket = format!("{}/{outside}.sock", self.dir.display());
+        let socket = format!("{}/{machine}-{outside}.sock", self.dir.display());
         self.start_helper(&format!("{forward} {socket} {outside}")).await;
         let inside = format!("{} {forward} {port} {socket}", enter(self.pids[machine]));
         self.start_helper(&inside).await;
     }
 
     /// Runs a command line, and returns its output.
-    pub async fn run(&mut self, machine: &str, line: &str) -> Result<String, String> {
-        let mut process = self.spawn_on(machine, line);
-        let status = process.ended(TIMEOUT).await;
-        let output = read(process.log());
-        match status {
-            Ok(status) if status.success() => Ok(output),
-            Ok(status) => Err(format!("{machine}$ {line}\n{output}{status}")),
-            Err(error) => Err(format!("{machine}$ {line}\n{output}{error}")),
-        }
+    pub async fn run(&self, machine: &str, line: &str) -> Result<String, String> {
+        self.shell(machine).run(line).await
     }
 
     /// Starts a command line that keeps running, and waits until it prints `sign`.
     pub async fn keep_running(&mut self, machine: &str, line: &str, sign: &str) {
-        let process = self.spawn_on(machine, line);
+        let process = self.shell(machine).spawn(line);
         self.keep(format!("{machine}$ {line}"), process, sign).await;
     }
 
@@ -102,8 +111,30 @@ impl Machines {
         }
     }
 
+    /// Returns the process ids of the commands that keep running.
+    pub fn running_pids(&self) -> Vec<u32> {
+        self.running.iter().map(|(_, process)| process.pid()).collect()
+    }
+
+    /// Returns the replica or the proxy of a machine that runs only one.
+    pub fn daemon(&mut self, machine: &str) -> &mut Process {
+        let at = self.daemon_index(machine);
+        &mut self.running[at].1
+    }
+
+    /// Like [`Self::daemon`], for a process that is about to be stopped.
+    pub fn take_daemon(&mut self, machine: &str) -> Process {
+        let at = self.daemon_index(machine);
+        self.running.remove(at).1
+    }
+
+    fn daemon_index(&self, machine: &str) -> usize {
+        let prompt = format!("{machine}$ muxd ");
+        self.running.iter().position(|(line, _)| line.starts_with(&prompt)).unwrap()
+    }
+
     async fn start_helper(&mut self, line: &str) -> u32 {
-        let process = self.spawn(line);
+        let process = spawn(&self.dir, line);
         let pid = process.pid();
         self.keep(line.to_owned(), process, "ready\n").await;
         pid
@@ -118,24 +149,6 @@ impl Machines {
         })
         .await;
     }
-
-    fn spawn_on(&mut self, machine: &str, line: &str) -> Process {
-        let in_shell = format!(
-            "{} env -i HOME={} PATH={}/bin:/usr/bin:/bin sh -c 'cd && exec {}'",
-            enter(self.pids[machine]),
-            self.home(machine).display(),
-            self.dir.display(),
-            line.replace('\'', r"'\''")
-        );
-        self.spawn(&in_shell)
-    }
-
-    fn spawn(&mut self, line: &str) -> Process {
-        self.started += 1;
-        let (name, logs) = (format!("command-{}", self.started), self.dir.join("logs"));
-        Process::start(&name, &Executable::at("sh"), &["-c".into(), format!("exec {line}").into()], &logs)
-            .unwrap()
-    }
 }
 
 impl Drop for Machines {
@@ -149,13 +162,4 @@ impl Drop for Machines {
             println!("--- {line} ({})\n{}", process.log().display(), last.join("\n"));
         }
     }
-}
-
-/// Returns the start of a command line that runs in the namespaces of a process.
-fn enter(pid: u32) -> String {
-    format!("nsenter --target {pid} --user --preserve-credentials --mount --net")
-}
-
-fn read(log: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()
 }

@@ -1,6 +1,9 @@
-//! Reads the commands of docs/getting-started.md.
+//! Reads the commands of a page of the manual.
 
-/// The text of the guide, with continuation lines joined.
+/// The languages of the blocks that have commands.
+const SHELL: [&str; 2] = ["console", "text"];
+
+/// The text of a page, with continuation lines joined. A subsection counts as a section of its own.
 pub struct Page(String);
 
 /// A command, and the machine that its prompt names, if any.
@@ -10,9 +13,9 @@ pub struct Command {
 }
 
 impl Page {
-    pub fn read() -> Self {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/getting-started.md");
-        Self(std::fs::read_to_string(path).unwrap().replace("\\\n", ""))
+    pub fn read(name: &str) -> Self {
+        let path = format!("{}/../../docs/{name}", env!("CARGO_MANIFEST_DIR"));
+        Self(std::fs::read_to_string(path).unwrap().replace("\\\n", "").replace("\n### ", "\n## "))
     }
 
     /// Returns the heading, language and text of each code block.
@@ -41,14 +44,33 @@ impl Page {
     pub fn commands(&self, section: &str) -> Vec<Command> {
         let mut commands = Vec::new();
         for (_, language, text) in self.blocks().filter(|(heading, ..)| *heading == section) {
-            assert_eq!(language, "console", "{section} must need no edited file");
-            for line in text.lines() {
-                let (machine, line) = line.split_once("$ ").unwrap();
-                assert!(!line.contains([';', '&', '|', '>', '`', '$']), "not a single command: {line}");
-                commands.push(Command { machine: machine.to_owned(), line: line.to_owned() });
-            }
+            assert!(SHELL.contains(&language), "{section} must need no edited file");
+            commands.extend(parse(text));
         }
         assert!(!commands.is_empty(), "{section} has no command");
         commands
     }
+
+    /// Returns one of a section's blocks of commands. The section may also have other programs' files, but none of ours.
+    pub fn block(&self, section: &str, at: usize) -> Vec<Command> {
+        let mut texts = Vec::new();
+        for (_, language, text) in self.blocks().filter(|(heading, ..)| *heading == section) {
+            assert_ne!(language, "toml", "{section} must need no edited file");
+            if SHELL.contains(&language) {
+                texts.push(text);
+            }
+        }
+        assert!(at < texts.len(), "{section} has only {} blocks of commands", texts.len());
+        parse(texts[at])
+    }
+}
+
+fn parse(block: &str) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for line in block.trim().lines() {
+        let (machine, line) = line.trim().split_once("$ ").unwrap();
+        assert!(!line.contains([';', '&', '|', '>', '`', '$']), "not a single command: {line}");
+        commands.push(Command { machine: machine.to_owned(), line: line.to_owned() });
+    }
+    commands
 }
