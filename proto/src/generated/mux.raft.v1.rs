@@ -2088,6 +2088,9 @@ pub struct ReportRequest {
     /// The time of the latest verified backup that the sender knows of, or 0.
     #[prost(uint64, tag = "1")]
     pub last_backup_ms: u64,
+    /// Requests the state of the replica's credential key instead of alarms and links.
+    #[prost(bool, tag = "80")]
+    pub credential_key: bool,
 }
 /// A secret from `muxcli front-node join`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2116,6 +2119,8 @@ pub struct RelayResponse {
     pub timeline: ::core::option::Option<super::super::v1::ClusterTimeline>,
     #[prost(message, optional, tag = "50")]
     pub certificates: ::core::option::Option<super::super::v1::GetCertificatesResponse>,
+    #[prost(message, optional, tag = "80")]
+    pub credential_key: ::core::option::Option<super::super::v1::ReplicaCredentialKey>,
     /// As in `mux.v1.ReplicaOverview`.
     #[prost(uint64, optional, tag = "20")]
     pub disk_free_bytes: ::core::option::Option<u64>,

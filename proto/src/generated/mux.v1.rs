@@ -4411,6 +4411,1060 @@ pub mod join_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetExclusiveRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub pub_key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub exclusive: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetExclusiveResponse {
+    /// The number of the node's payments that the cluster did not know.
+    #[prost(uint64, tag = "1")]
+    pub adopted: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BudgetLimits {
+    /// The largest amount of one payment, without its fee.
+    #[prost(uint64, tag = "1")]
+    pub payment_max_msat: u64,
+    /// The limit for amounts and fees together in any 24 hours.
+    #[prost(uint64, tag = "2")]
+    pub day_max_msat: u64,
+    /// A payment's fee is at most fee_base_msat + amount * fee_ppm / 1,000,000.
+    #[prost(uint64, tag = "3")]
+    pub fee_base_msat: u64,
+    #[prost(uint32, tag = "4")]
+    pub fee_ppm: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Budget {
+    #[prost(uint64, tag = "1")]
+    pub root_key_id: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub limits: ::core::option::Option<BudgetLimits>,
+    /// Amounts and fees of the payments that succeeded in the last 24 to 25 hours.
+    #[prost(uint64, tag = "4")]
+    pub spent_msat: u64,
+    /// Amounts and fee limits of the payments in flight.
+    #[prost(uint64, tag = "5")]
+    pub reserved_msat: u64,
+    #[prost(bool, tag = "6")]
+    pub revoked: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PayingNode {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub pub_key: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub alias: ::prost::alloc::string::String,
+    /// Whether this replica is connected to the node.
+    #[prost(bool, tag = "3")]
+    pub connected: bool,
+    /// A disabled node gets no new payments.
+    #[prost(bool, tag = "4")]
+    pub disabled: bool,
+    /// The node's balance in its channels, less its payments in flight.
+    #[prost(uint64, tag = "5")]
+    pub outbound_msat: u64,
+    #[prost(uint32, tag = "6")]
+    pub in_flight: u32,
+    /// The latest error of a call with the paying macaroon, until a call succeeds.
+    #[prost(string, tag = "7")]
+    pub last_error: ::prost::alloc::string::String,
+    /// Why the node gets no new payments although it is connected. Empty if it is healthy.
+    #[prost(string, tag = "8")]
+    pub problem: ::prost::alloc::string::String,
+    /// About the most that one payment can take from the node's active channels, including its fee.
+    #[prost(uint64, tag = "9")]
+    pub sendable_msat: u64,
+    /// Whether only the cluster pays through the node.
+    #[prost(bool, tag = "10")]
+    pub exclusive: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSendingStatusRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetSendingStatusResponse {
+    /// Empty if sending is off on this replica.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<PayingNode>,
+    #[prost(message, repeated, tag = "2")]
+    pub budgets: ::prost::alloc::vec::Vec<Budget>,
+    /// Whether sending is off because the cluster was restored from a backup.
+    #[prost(bool, tag = "3")]
+    pub needs_reconciliation: bool,
+    #[prost(uint64, tag = "4")]
+    pub in_flight: u64,
+    /// The payments in flight that this replica has been unable to confirm for two minutes.
+    #[prost(message, repeated, tag = "5")]
+    pub in_doubt: ::prost::alloc::vec::Vec<OutgoingPayment>,
+    #[prost(uint64, tag = "6")]
+    pub succeeded: u64,
+    #[prost(uint64, tag = "7")]
+    pub failed: u64,
+    #[prost(uint64, tag = "8")]
+    pub sent_msat: u64,
+    #[prost(uint64, tag = "9")]
+    pub fees_msat: u64,
+    /// The highest `sendable_msat` of the nodes that can get a new payment.
+    #[prost(uint64, tag = "10")]
+    pub largest_payment_msat: u64,
+    /// How to turn sending on, if `nodes` is empty. Empty before version 0.9.0.
+    #[prost(string, tag = "11")]
+    pub remedy: ::prost::alloc::string::String,
+}
+/// One request to one front node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PaymentAttempt {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub front_node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub front_node_alias: ::prost::alloc::string::String,
+    /// Empty unless the attempt failed.
+    #[prost(string, tag = "3")]
+    pub failure: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OutgoingPayment {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+    /// The sequence number of the payment's start event, and its `payment_index` in LND's API.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(enumeration = "OutgoingPaymentState", tag = "3")]
+    pub state: i32,
+    #[prost(uint64, tag = "4")]
+    pub amount_msat: u64,
+    #[prost(uint64, tag = "5")]
+    pub fee_msat: u64,
+    #[prost(uint64, tag = "6")]
+    pub fee_limit_msat: u64,
+    /// Empty unless the payment succeeded.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub preimage: ::prost::bytes::Bytes,
+    /// Empty after the retention period.
+    #[prost(string, tag = "8")]
+    pub payment_request: ::prost::alloc::string::String,
+    /// The description in the payment request.
+    #[prost(string, tag = "9")]
+    pub description: ::prost::alloc::string::String,
+    /// 0 for a payment that was adopted from a front node.
+    #[prost(uint64, tag = "10")]
+    pub root_key_id: u64,
+    #[prost(string, tag = "11")]
+    pub budget_name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "12")]
+    pub created_at_ms: u64,
+    /// 0 while the payment is in flight.
+    #[prost(uint64, tag = "13")]
+    pub ended_at_ms: u64,
+    /// Why the payment failed.
+    #[prost(string, tag = "14")]
+    pub failure: ::prost::alloc::string::String,
+    /// Why this replica has been unable to confirm a payment in flight for two minutes.
+    #[prost(string, tag = "15")]
+    pub doubt: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "16")]
+    pub attempts: ::prost::alloc::vec::Vec<PaymentAttempt>,
+    /// The name of the application that sent the payment, or else its id. Empty if the payment has no owner.
+    #[prost(string, tag = "17")]
+    pub application: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListOutgoingPaymentsRequest {
+    /// Returns payments with a lower index. 0 starts at the newest.
+    #[prost(uint64, tag = "1")]
+    pub before_index: u64,
+    /// 0 means 100. At most 1,000.
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+    /// Returns only payments in this state.
+    #[prost(enumeration = "OutgoingPaymentState", tag = "3")]
+    pub state: i32,
+    /// Returns only payments that started in this period, in milliseconds since the Unix epoch. It includes `from_ms` and
+    /// excludes `to_ms`. 0 leaves an end open.
+    #[prost(uint64, tag = "4")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub to_ms: u64,
+    /// Returns the list that the application with this name or id sees. Only that list has the sends that failed because
+    /// another application had sent the hash.
+    #[prost(string, tag = "6")]
+    pub application: ::prost::alloc::string::String,
+    /// Returns only payments whose description contains this text, or whose hash starts with these 6 or more hexadecimal
+    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes. A version before 0.8.0 ignores it.
+    #[prost(string, tag = "7")]
+    pub search: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOutgoingPaymentsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub payments: ::prost::alloc::vec::Vec<OutgoingPayment>,
+    /// The `before_index` of the next page, or 0 at the end. With a filter, a page that is not the last can be short.
+    #[prost(uint64, tag = "2")]
+    pub next_before_index: u64,
+    /// If there is a next page, the start of the oldest payment that this call examined, or 0 if it examined none.
+    #[prost(uint64, tag = "3")]
+    pub reached_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetOutgoingPaymentRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SubscribePaymentEventsRequest {
+    /// The last event that the subscriber has processed.
+    #[prost(uint64, tag = "1")]
+    pub after_sequence: u64,
+    /// Ignores `after_sequence`. The response header `mux-after-sequence` has the starting number.
+    #[prost(bool, tag = "2")]
+    pub from_now: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PaymentEvent {
+    /// Increases. The numbers have gaps if the cluster has applications, and where the events of a failed payment are older
+    /// than the retention period.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// The payment is IN_FLIGHT in its start event, and final in its end event.
+    #[prost(message, optional, tag = "2")]
+    pub payment: ::core::option::Option<OutgoingPayment>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetBudgetRequest {
+    /// The root key of an existing budget, or a random number that has never been a root key id.
+    #[prost(uint64, tag = "1")]
+    pub root_key_id: u64,
+    /// Unique among the budgets that are not revoked. At most 64 bytes.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub limits: ::core::option::Option<BudgetLimits>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BakeSpendingMacaroonRequest {
+    #[prost(uint64, tag = "1")]
+    pub root_key_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BakeSpendingMacaroonResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub macaroon: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResolvePaymentRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+    /// The routing fee of a payment that succeeded.
+    #[prost(uint64, tag = "4")]
+    pub fee_msat: u64,
+    #[prost(oneof = "resolve_payment_request::Outcome", tags = "2, 3")]
+    pub outcome: ::core::option::Option<resolve_payment_request::Outcome>,
+}
+/// Nested message and enum types in `ResolvePaymentRequest`.
+pub mod resolve_payment_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        /// Records the payment as SUCCEEDED.
+        #[prost(bytes, tag = "2")]
+        Preimage(::prost::bytes::Bytes),
+        /// Records the payment as FAILED. The application will refund it, so be sure that it can no longer succeed.
+        #[prost(bool, tag = "3")]
+        Failed(bool),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReconcilePaymentsRequest {
+    /// Confirms that no replica of the original cluster can still reach a front node.
+    #[prost(bool, tag = "1")]
+    pub former_replicas_stopped: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReconcilePaymentsResponse {
+    /// The number of payments that the backup lacked, or had in an older state.
+    #[prost(uint64, tag = "1")]
+    pub adopted: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum OutgoingPaymentState {
+    Unspecified = 0,
+    InFlight = 1,
+    Succeeded = 2,
+    Failed = 3,
+}
+impl OutgoingPaymentState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OUTGOING_PAYMENT_STATE_UNSPECIFIED",
+            Self::InFlight => "OUTGOING_PAYMENT_STATE_IN_FLIGHT",
+            Self::Succeeded => "OUTGOING_PAYMENT_STATE_SUCCEEDED",
+            Self::Failed => "OUTGOING_PAYMENT_STATE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OUTGOING_PAYMENT_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "OUTGOING_PAYMENT_STATE_IN_FLIGHT" => Some(Self::InFlight),
+            "OUTGOING_PAYMENT_STATE_SUCCEEDED" => Some(Self::Succeeded),
+            "OUTGOING_PAYMENT_STATE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod sending_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
+    /// An application's credential reads only its own payments, totals and budget.
+    #[derive(Debug, Clone)]
+    pub struct SendingServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SendingServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SendingServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SendingServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SendingServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the paying nodes, the budgets and the totals, from this replica's state. Needs no quorum.
+        pub async fn get_sending_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetSendingStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSendingStatusResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/GetSendingStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.SendingService", "GetSendingStatus"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns a page of payments, newest first.
+        pub async fn list_outgoing_payments(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOutgoingPaymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOutgoingPaymentsResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/ListOutgoingPayments",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.SendingService", "ListOutgoingPayments"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns the latest payment with a payment hash. An application also gets a payment without an owner, unless that
+        /// has failed.
+        pub async fn get_outgoing_payment(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetOutgoingPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OutgoingPayment>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/GetOutgoingPayment",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.SendingService", "GetOutgoingPayment"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Streams the start and the end of every payment, in order. A subscriber can resume at any replica.
+        pub async fn subscribe_payment_events(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SubscribePaymentEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PaymentEvent>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/SubscribePaymentEvents",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.SendingService", "SubscribePaymentEvents"),
+                );
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Grants a budget to a new root key, or changes a budget.
+        pub async fn set_budget(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetBudgetRequest>,
+        ) -> std::result::Result<tonic::Response<super::Budget>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/SetBudget",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.SendingService", "SetBudget"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Bakes a macaroon that pays from a budget. Revoking the root key invalidates it.
+        pub async fn bake_spending_macaroon(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BakeSpendingMacaroonRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BakeSpendingMacaroonResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/BakeSpendingMacaroon",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.SendingService", "BakeSpendingMacaroon"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Ends a payment whose outcome its front node can no longer report.
+        pub async fn resolve_payment(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResolvePaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OutgoingPayment>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/ResolvePayment",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.SendingService", "ResolvePayment"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// After a restore, reads the payments of every paying node and allows sending again. Takes about 90 seconds.
+        pub async fn reconcile_payments(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReconcilePaymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReconcilePaymentsResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/ReconcilePayments",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.SendingService", "ReconcilePayments"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod sending_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SendingServiceServer.
+    #[async_trait]
+    pub trait SendingService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the paying nodes, the budgets and the totals, from this replica's state. Needs no quorum.
+        async fn get_sending_status(
+            &self,
+            request: tonic::Request<super::GetSendingStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSendingStatusResponse>,
+            tonic::Status,
+        >;
+        /// Returns a page of payments, newest first.
+        async fn list_outgoing_payments(
+            &self,
+            request: tonic::Request<super::ListOutgoingPaymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOutgoingPaymentsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the latest payment with a payment hash. An application also gets a payment without an owner, unless that
+        /// has failed.
+        async fn get_outgoing_payment(
+            &self,
+            request: tonic::Request<super::GetOutgoingPaymentRequest>,
+        ) -> std::result::Result<tonic::Response<super::OutgoingPayment>, tonic::Status>;
+        /// Server streaming response type for the SubscribePaymentEvents method.
+        type SubscribePaymentEventsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::PaymentEvent, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the start and the end of every payment, in order. A subscriber can resume at any replica.
+        async fn subscribe_payment_events(
+            &self,
+            request: tonic::Request<super::SubscribePaymentEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::SubscribePaymentEventsStream>,
+            tonic::Status,
+        >;
+        /// Grants a budget to a new root key, or changes a budget.
+        async fn set_budget(
+            &self,
+            request: tonic::Request<super::SetBudgetRequest>,
+        ) -> std::result::Result<tonic::Response<super::Budget>, tonic::Status>;
+        /// Bakes a macaroon that pays from a budget. Revoking the root key invalidates it.
+        async fn bake_spending_macaroon(
+            &self,
+            request: tonic::Request<super::BakeSpendingMacaroonRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BakeSpendingMacaroonResponse>,
+            tonic::Status,
+        >;
+        /// Ends a payment whose outcome its front node can no longer report.
+        async fn resolve_payment(
+            &self,
+            request: tonic::Request<super::ResolvePaymentRequest>,
+        ) -> std::result::Result<tonic::Response<super::OutgoingPayment>, tonic::Status>;
+        /// After a restore, reads the payments of every paying node and allows sending again. Takes about 90 seconds.
+        async fn reconcile_payments(
+            &self,
+            request: tonic::Request<super::ReconcilePaymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReconcilePaymentsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
+    /// An application's credential reads only its own payments, totals and budget.
+    #[derive(Debug)]
+    pub struct SendingServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SendingServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SendingServiceServer<T>
+    where
+        T: SendingService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.SendingService/GetSendingStatus" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_sending_status(service, request))
+                }
+                "/mux.v1.SendingService/ListOutgoingPayments" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::list_outgoing_payments(service, request))
+                }
+                "/mux.v1.SendingService/GetOutgoingPayment" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_outgoing_payment(service, request))
+                }
+                "/mux.v1.SendingService/SubscribePaymentEvents" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::subscribe_payment_events(service, request))
+                }
+                "/mux.v1.SendingService/SetBudget" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::set_budget(service, request))
+                }
+                "/mux.v1.SendingService/BakeSpendingMacaroon" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::bake_spending_macaroon(service, request))
+                }
+                "/mux.v1.SendingService/ResolvePayment" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::resolve_payment(service, request))
+                }
+                "/mux.v1.SendingService/ReconcilePayments" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::reconcile_payments(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SendingServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.SendingService";
+    impl<T> tonic::server::NamedService for SendingServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod paying_node_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Its call requires the budget admin macaroon.
+    #[derive(Debug, Clone)]
+    pub struct PayingNodeServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PayingNodeServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PayingNodeServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PayingNodeServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PayingNodeServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Declares whether only the cluster pays through a node. Lookups then work while that node is down. The declaration
+        /// first adopts the node's earlier payments, and is safe to repeat.
+        pub async fn set_exclusive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetExclusiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetExclusiveResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.PayingNodeService/SetExclusive",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.PayingNodeService", "SetExclusive"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod paying_node_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PayingNodeServiceServer.
+    #[async_trait]
+    pub trait PayingNodeService: std::marker::Send + std::marker::Sync + 'static {
+        /// Declares whether only the cluster pays through a node. Lookups then work while that node is down. The declaration
+        /// first adopts the node's earlier payments, and is safe to repeat.
+        async fn set_exclusive(
+            &self,
+            request: tonic::Request<super::SetExclusiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetExclusiveResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Its call requires the budget admin macaroon.
+    #[derive(Debug)]
+    pub struct PayingNodeServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PayingNodeServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PayingNodeServiceServer<T>
+    where
+        T: PayingNodeService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.PayingNodeService/SetExclusive" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::set_exclusive(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PayingNodeServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.PayingNodeService";
+    impl<T> tonic::server::NamedService for PayingNodeServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterDefinition {
     /// Empty if no Lightning addresses are served.
@@ -4468,6 +5522,15 @@ pub struct SetSendingRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetSendingResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReconcileSkippingNodesRequest {
+    /// Confirms that no replica of the original cluster can still reach a front node.
+    #[prost(bool, tag = "1")]
+    pub former_replicas_stopped: bool,
+    /// The nodes that have not paid since the backup or are lost for good, by the names in that error.
+    #[prost(string, repeated, tag = "2")]
+    pub skipped_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Generated client implementations.
 pub mod definition_service_client {
     #![allow(
@@ -4648,6 +5711,49 @@ pub mod definition_service_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
+        /// Like `ClusterService.AddFrontNode`, but the node's macaroon may permit more than a link needs. Requires the budget
+        /// admin macaroon.
+        pub async fn add_front_node_as_budget_admin(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddFrontNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddFrontNodeResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.DefinitionService/AddFrontNodeAsBudgetAdmin",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "mux.v1.DefinitionService",
+                        "AddFrontNodeAsBudgetAdmin",
+                    ),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Like `SendingService.ReconcilePayments`, which fails while a node without a paying macaroon may have been set up for
+        /// sending after the backup. Requires the budget admin macaroon.
+        pub async fn reconcile_skipping_nodes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReconcileSkippingNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReconcilePaymentsResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.DefinitionService/ReconcileSkippingNodes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.DefinitionService", "ReconcileSkippingNodes"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
     }
 }
 /// Generated server implementations.
@@ -4702,6 +5808,24 @@ pub mod definition_service_server {
             request: tonic::Request<super::SetSendingRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetSendingResponse>,
+            tonic::Status,
+        >;
+        /// Like `ClusterService.AddFrontNode`, but the node's macaroon may permit more than a link needs. Requires the budget
+        /// admin macaroon.
+        async fn add_front_node_as_budget_admin(
+            &self,
+            request: tonic::Request<super::AddFrontNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddFrontNodeResponse>,
+            tonic::Status,
+        >;
+        /// Like `SendingService.ReconcilePayments`, which fails while a node without a paying macaroon may have been set up for
+        /// sending after the backup. Requires the budget admin macaroon.
+        async fn reconcile_skipping_nodes(
+            &self,
+            request: tonic::Request<super::ReconcileSkippingNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReconcilePaymentsResponse>,
             tonic::Status,
         >;
     }
@@ -4811,6 +5935,18 @@ pub mod definition_service_server {
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
                     crate::rpc::IncomingCall::new(req, encodings, limits)
                         .unary(&self.inner, |service, request| T::set_sending(service, request))
+                }
+                "/mux.v1.DefinitionService/AddFrontNodeAsBudgetAdmin" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::add_front_node_as_budget_admin(service, request))
+                }
+                "/mux.v1.DefinitionService/ReconcileSkippingNodes" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::reconcile_skipping_nodes(service, request))
                 }
                 _ => {
                     Box::pin(async move {
@@ -6088,1060 +7224,6 @@ pub mod inspection_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SetExclusiveRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub pub_key: ::prost::bytes::Bytes,
-    #[prost(bool, tag = "2")]
-    pub exclusive: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SetExclusiveResponse {
-    /// The number of the node's payments that the cluster did not know.
-    #[prost(uint64, tag = "1")]
-    pub adopted: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BudgetLimits {
-    /// The largest amount of one payment, without its fee.
-    #[prost(uint64, tag = "1")]
-    pub payment_max_msat: u64,
-    /// The limit for amounts and fees together in any 24 hours.
-    #[prost(uint64, tag = "2")]
-    pub day_max_msat: u64,
-    /// A payment's fee is at most fee_base_msat + amount * fee_ppm / 1,000,000.
-    #[prost(uint64, tag = "3")]
-    pub fee_base_msat: u64,
-    #[prost(uint32, tag = "4")]
-    pub fee_ppm: u32,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Budget {
-    #[prost(uint64, tag = "1")]
-    pub root_key_id: u64,
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub limits: ::core::option::Option<BudgetLimits>,
-    /// Amounts and fees of the payments that succeeded in the last 24 to 25 hours.
-    #[prost(uint64, tag = "4")]
-    pub spent_msat: u64,
-    /// Amounts and fee limits of the payments in flight.
-    #[prost(uint64, tag = "5")]
-    pub reserved_msat: u64,
-    #[prost(bool, tag = "6")]
-    pub revoked: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PayingNode {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub pub_key: ::prost::bytes::Bytes,
-    #[prost(string, tag = "2")]
-    pub alias: ::prost::alloc::string::String,
-    /// Whether this replica is connected to the node.
-    #[prost(bool, tag = "3")]
-    pub connected: bool,
-    /// A disabled node gets no new payments.
-    #[prost(bool, tag = "4")]
-    pub disabled: bool,
-    /// The node's balance in its channels, less its payments in flight.
-    #[prost(uint64, tag = "5")]
-    pub outbound_msat: u64,
-    #[prost(uint32, tag = "6")]
-    pub in_flight: u32,
-    /// The latest error of a call with the paying macaroon, until a call succeeds.
-    #[prost(string, tag = "7")]
-    pub last_error: ::prost::alloc::string::String,
-    /// Why the node gets no new payments although it is connected. Empty if it is healthy.
-    #[prost(string, tag = "8")]
-    pub problem: ::prost::alloc::string::String,
-    /// About the most that one payment can take from the node's active channels, including its fee.
-    #[prost(uint64, tag = "9")]
-    pub sendable_msat: u64,
-    /// Whether only the cluster pays through the node.
-    #[prost(bool, tag = "10")]
-    pub exclusive: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetSendingStatusRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetSendingStatusResponse {
-    /// Empty if sending is off on this replica.
-    #[prost(message, repeated, tag = "1")]
-    pub nodes: ::prost::alloc::vec::Vec<PayingNode>,
-    #[prost(message, repeated, tag = "2")]
-    pub budgets: ::prost::alloc::vec::Vec<Budget>,
-    /// Whether sending is off because the cluster was restored from a backup.
-    #[prost(bool, tag = "3")]
-    pub needs_reconciliation: bool,
-    #[prost(uint64, tag = "4")]
-    pub in_flight: u64,
-    /// The payments in flight that this replica has been unable to confirm for two minutes.
-    #[prost(message, repeated, tag = "5")]
-    pub in_doubt: ::prost::alloc::vec::Vec<OutgoingPayment>,
-    #[prost(uint64, tag = "6")]
-    pub succeeded: u64,
-    #[prost(uint64, tag = "7")]
-    pub failed: u64,
-    #[prost(uint64, tag = "8")]
-    pub sent_msat: u64,
-    #[prost(uint64, tag = "9")]
-    pub fees_msat: u64,
-    /// The highest `sendable_msat` of the nodes that can get a new payment.
-    #[prost(uint64, tag = "10")]
-    pub largest_payment_msat: u64,
-    /// How to turn sending on, if `nodes` is empty. Empty before version 0.9.0.
-    #[prost(string, tag = "11")]
-    pub remedy: ::prost::alloc::string::String,
-}
-/// One request to one front node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PaymentAttempt {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub front_node: ::prost::bytes::Bytes,
-    #[prost(string, tag = "2")]
-    pub front_node_alias: ::prost::alloc::string::String,
-    /// Empty unless the attempt failed.
-    #[prost(string, tag = "3")]
-    pub failure: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct OutgoingPayment {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub hash: ::prost::bytes::Bytes,
-    /// The sequence number of the payment's start event, and its `payment_index` in LND's API.
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
-    #[prost(enumeration = "OutgoingPaymentState", tag = "3")]
-    pub state: i32,
-    #[prost(uint64, tag = "4")]
-    pub amount_msat: u64,
-    #[prost(uint64, tag = "5")]
-    pub fee_msat: u64,
-    #[prost(uint64, tag = "6")]
-    pub fee_limit_msat: u64,
-    /// Empty unless the payment succeeded.
-    #[prost(bytes = "bytes", tag = "7")]
-    pub preimage: ::prost::bytes::Bytes,
-    /// Empty after the retention period.
-    #[prost(string, tag = "8")]
-    pub payment_request: ::prost::alloc::string::String,
-    /// The description in the payment request.
-    #[prost(string, tag = "9")]
-    pub description: ::prost::alloc::string::String,
-    /// 0 for a payment that was adopted from a front node.
-    #[prost(uint64, tag = "10")]
-    pub root_key_id: u64,
-    #[prost(string, tag = "11")]
-    pub budget_name: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "12")]
-    pub created_at_ms: u64,
-    /// 0 while the payment is in flight.
-    #[prost(uint64, tag = "13")]
-    pub ended_at_ms: u64,
-    /// Why the payment failed.
-    #[prost(string, tag = "14")]
-    pub failure: ::prost::alloc::string::String,
-    /// Why this replica has been unable to confirm a payment in flight for two minutes.
-    #[prost(string, tag = "15")]
-    pub doubt: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "16")]
-    pub attempts: ::prost::alloc::vec::Vec<PaymentAttempt>,
-    /// The name of the application that sent the payment, or else its id. Empty if the payment has no owner.
-    #[prost(string, tag = "17")]
-    pub application: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListOutgoingPaymentsRequest {
-    /// Returns payments with a lower index. 0 starts at the newest.
-    #[prost(uint64, tag = "1")]
-    pub before_index: u64,
-    /// 0 means 100. At most 1,000.
-    #[prost(uint32, tag = "2")]
-    pub limit: u32,
-    /// Returns only payments in this state.
-    #[prost(enumeration = "OutgoingPaymentState", tag = "3")]
-    pub state: i32,
-    /// Returns only payments that started in this period, in milliseconds since the Unix epoch. It includes `from_ms` and
-    /// excludes `to_ms`. 0 leaves an end open.
-    #[prost(uint64, tag = "4")]
-    pub from_ms: u64,
-    #[prost(uint64, tag = "5")]
-    pub to_ms: u64,
-    /// Returns the list that the application with this name or id sees. Only that list has the sends that failed because
-    /// another application had sent the hash.
-    #[prost(string, tag = "6")]
-    pub application: ::prost::alloc::string::String,
-    /// Returns only payments whose description contains this text, or whose hash starts with these 6 or more hexadecimal
-    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes. A version before 0.8.0 ignores it.
-    #[prost(string, tag = "7")]
-    pub search: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOutgoingPaymentsResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub payments: ::prost::alloc::vec::Vec<OutgoingPayment>,
-    /// The `before_index` of the next page, or 0 at the end. With a filter, a page that is not the last can be short.
-    #[prost(uint64, tag = "2")]
-    pub next_before_index: u64,
-    /// If there is a next page, the start of the oldest payment that this call examined, or 0 if it examined none.
-    #[prost(uint64, tag = "3")]
-    pub reached_ms: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetOutgoingPaymentRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub hash: ::prost::bytes::Bytes,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SubscribePaymentEventsRequest {
-    /// The last event that the subscriber has processed.
-    #[prost(uint64, tag = "1")]
-    pub after_sequence: u64,
-    /// Ignores `after_sequence`. The response header `mux-after-sequence` has the starting number.
-    #[prost(bool, tag = "2")]
-    pub from_now: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PaymentEvent {
-    /// Increases. The numbers have gaps if the cluster has applications, and where the events of a failed payment are older
-    /// than the retention period.
-    #[prost(uint64, tag = "1")]
-    pub sequence: u64,
-    /// The payment is IN_FLIGHT in its start event, and final in its end event.
-    #[prost(message, optional, tag = "2")]
-    pub payment: ::core::option::Option<OutgoingPayment>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SetBudgetRequest {
-    /// The root key of an existing budget, or a random number that has never been a root key id.
-    #[prost(uint64, tag = "1")]
-    pub root_key_id: u64,
-    /// Unique among the budgets that are not revoked. At most 64 bytes.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub limits: ::core::option::Option<BudgetLimits>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BakeSpendingMacaroonRequest {
-    #[prost(uint64, tag = "1")]
-    pub root_key_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BakeSpendingMacaroonResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub macaroon: ::prost::bytes::Bytes,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ResolvePaymentRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub hash: ::prost::bytes::Bytes,
-    /// The routing fee of a payment that succeeded.
-    #[prost(uint64, tag = "4")]
-    pub fee_msat: u64,
-    #[prost(oneof = "resolve_payment_request::Outcome", tags = "2, 3")]
-    pub outcome: ::core::option::Option<resolve_payment_request::Outcome>,
-}
-/// Nested message and enum types in `ResolvePaymentRequest`.
-pub mod resolve_payment_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Outcome {
-        /// Records the payment as SUCCEEDED.
-        #[prost(bytes, tag = "2")]
-        Preimage(::prost::bytes::Bytes),
-        /// Records the payment as FAILED. The application will refund it, so be sure that it can no longer succeed.
-        #[prost(bool, tag = "3")]
-        Failed(bool),
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReconcilePaymentsRequest {
-    /// Confirms that no replica of the original cluster can still reach a front node.
-    #[prost(bool, tag = "1")]
-    pub former_replicas_stopped: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReconcilePaymentsResponse {
-    /// The number of payments that the backup lacked, or had in an older state.
-    #[prost(uint64, tag = "1")]
-    pub adopted: u64,
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum OutgoingPaymentState {
-    Unspecified = 0,
-    InFlight = 1,
-    Succeeded = 2,
-    Failed = 3,
-}
-impl OutgoingPaymentState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "OUTGOING_PAYMENT_STATE_UNSPECIFIED",
-            Self::InFlight => "OUTGOING_PAYMENT_STATE_IN_FLIGHT",
-            Self::Succeeded => "OUTGOING_PAYMENT_STATE_SUCCEEDED",
-            Self::Failed => "OUTGOING_PAYMENT_STATE_FAILED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "OUTGOING_PAYMENT_STATE_UNSPECIFIED" => Some(Self::Unspecified),
-            "OUTGOING_PAYMENT_STATE_IN_FLIGHT" => Some(Self::InFlight),
-            "OUTGOING_PAYMENT_STATE_SUCCEEDED" => Some(Self::Succeeded),
-            "OUTGOING_PAYMENT_STATE_FAILED" => Some(Self::Failed),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod sending_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
-    /// An application's credential reads only its own payments, totals and budget.
-    #[derive(Debug, Clone)]
-    pub struct SendingServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl SendingServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> SendingServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> SendingServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            SendingServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the paying nodes, the budgets and the totals, from this replica's state. Needs no quorum.
-        pub async fn get_sending_status(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetSendingStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSendingStatusResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/GetSendingStatus",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.SendingService", "GetSendingStatus"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns a page of payments, newest first.
-        pub async fn list_outgoing_payments(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListOutgoingPaymentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOutgoingPaymentsResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/ListOutgoingPayments",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("mux.v1.SendingService", "ListOutgoingPayments"),
-                );
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns the latest payment with a payment hash. An application also gets a payment without an owner, unless that
-        /// has failed.
-        pub async fn get_outgoing_payment(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetOutgoingPaymentRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OutgoingPayment>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/GetOutgoingPayment",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.SendingService", "GetOutgoingPayment"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Streams the start and the end of every payment, in order. A subscriber can resume at any replica.
-        pub async fn subscribe_payment_events(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SubscribePaymentEventsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PaymentEvent>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/SubscribePaymentEvents",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("mux.v1.SendingService", "SubscribePaymentEvents"),
-                );
-            self.inner.server_streaming(req, path, codec).await
-        }
-        /// Grants a budget to a new root key, or changes a budget.
-        pub async fn set_budget(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SetBudgetRequest>,
-        ) -> std::result::Result<tonic::Response<super::Budget>, tonic::Status> {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/SetBudget",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.SendingService", "SetBudget"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Bakes a macaroon that pays from a budget. Revoking the root key invalidates it.
-        pub async fn bake_spending_macaroon(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BakeSpendingMacaroonRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BakeSpendingMacaroonResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/BakeSpendingMacaroon",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("mux.v1.SendingService", "BakeSpendingMacaroon"),
-                );
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Ends a payment whose outcome its front node can no longer report.
-        pub async fn resolve_payment(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ResolvePaymentRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OutgoingPayment>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/ResolvePayment",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.SendingService", "ResolvePayment"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// After a restore, reads the payments of every paying node and allows sending again. Takes about 90 seconds.
-        pub async fn reconcile_payments(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReconcilePaymentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReconcilePaymentsResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.SendingService/ReconcilePayments",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.SendingService", "ReconcilePayments"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod sending_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with SendingServiceServer.
-    #[async_trait]
-    pub trait SendingService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the paying nodes, the budgets and the totals, from this replica's state. Needs no quorum.
-        async fn get_sending_status(
-            &self,
-            request: tonic::Request<super::GetSendingStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSendingStatusResponse>,
-            tonic::Status,
-        >;
-        /// Returns a page of payments, newest first.
-        async fn list_outgoing_payments(
-            &self,
-            request: tonic::Request<super::ListOutgoingPaymentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOutgoingPaymentsResponse>,
-            tonic::Status,
-        >;
-        /// Returns the latest payment with a payment hash. An application also gets a payment without an owner, unless that
-        /// has failed.
-        async fn get_outgoing_payment(
-            &self,
-            request: tonic::Request<super::GetOutgoingPaymentRequest>,
-        ) -> std::result::Result<tonic::Response<super::OutgoingPayment>, tonic::Status>;
-        /// Server streaming response type for the SubscribePaymentEvents method.
-        type SubscribePaymentEventsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PaymentEvent, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Streams the start and the end of every payment, in order. A subscriber can resume at any replica.
-        async fn subscribe_payment_events(
-            &self,
-            request: tonic::Request<super::SubscribePaymentEventsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::SubscribePaymentEventsStream>,
-            tonic::Status,
-        >;
-        /// Grants a budget to a new root key, or changes a budget.
-        async fn set_budget(
-            &self,
-            request: tonic::Request<super::SetBudgetRequest>,
-        ) -> std::result::Result<tonic::Response<super::Budget>, tonic::Status>;
-        /// Bakes a macaroon that pays from a budget. Revoking the root key invalidates it.
-        async fn bake_spending_macaroon(
-            &self,
-            request: tonic::Request<super::BakeSpendingMacaroonRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BakeSpendingMacaroonResponse>,
-            tonic::Status,
-        >;
-        /// Ends a payment whose outcome its front node can no longer report.
-        async fn resolve_payment(
-            &self,
-            request: tonic::Request<super::ResolvePaymentRequest>,
-        ) -> std::result::Result<tonic::Response<super::OutgoingPayment>, tonic::Status>;
-        /// After a restore, reads the payments of every paying node and allows sending again. Takes about 90 seconds.
-        async fn reconcile_payments(
-            &self,
-            request: tonic::Request<super::ReconcilePaymentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReconcilePaymentsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
-    /// An application's credential reads only its own payments, totals and budget.
-    #[derive(Debug)]
-    pub struct SendingServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> SendingServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for SendingServiceServer<T>
-    where
-        T: SendingService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/mux.v1.SendingService/GetSendingStatus" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_sending_status(service, request))
-                }
-                "/mux.v1.SendingService/ListOutgoingPayments" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::list_outgoing_payments(service, request))
-                }
-                "/mux.v1.SendingService/GetOutgoingPayment" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_outgoing_payment(service, request))
-                }
-                "/mux.v1.SendingService/SubscribePaymentEvents" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .server_streaming(&self.inner, |service, request| T::subscribe_payment_events(service, request))
-                }
-                "/mux.v1.SendingService/SetBudget" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::set_budget(service, request))
-                }
-                "/mux.v1.SendingService/BakeSpendingMacaroon" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::bake_spending_macaroon(service, request))
-                }
-                "/mux.v1.SendingService/ResolvePayment" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::resolve_payment(service, request))
-                }
-                "/mux.v1.SendingService/ReconcilePayments" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::reconcile_payments(service, request))
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for SendingServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "mux.v1.SendingService";
-    impl<T> tonic::server::NamedService for SendingServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod paying_node_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Its call requires the budget admin macaroon.
-    #[derive(Debug, Clone)]
-    pub struct PayingNodeServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl PayingNodeServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> PayingNodeServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PayingNodeServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PayingNodeServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Declares whether only the cluster pays through a node. Lookups then work while that node is down. The declaration
-        /// first adopts the node's earlier payments, and is safe to repeat.
-        pub async fn set_exclusive(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SetExclusiveRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SetExclusiveResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.PayingNodeService/SetExclusive",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.PayingNodeService", "SetExclusive"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod paying_node_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PayingNodeServiceServer.
-    #[async_trait]
-    pub trait PayingNodeService: std::marker::Send + std::marker::Sync + 'static {
-        /// Declares whether only the cluster pays through a node. Lookups then work while that node is down. The declaration
-        /// first adopts the node's earlier payments, and is safe to repeat.
-        async fn set_exclusive(
-            &self,
-            request: tonic::Request<super::SetExclusiveRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SetExclusiveResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Its call requires the budget admin macaroon.
-    #[derive(Debug)]
-    pub struct PayingNodeServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> PayingNodeServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PayingNodeServiceServer<T>
-    where
-        T: PayingNodeService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/mux.v1.PayingNodeService/SetExclusive" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::set_exclusive(service, request))
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for PayingNodeServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "mux.v1.PayingNodeService";
-    impl<T> tonic::server::NamedService for PayingNodeServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckBooksRequest {
     /// The start of the period, in milliseconds since the Unix epoch. 0 means 24 hours before its end.
@@ -7518,7 +7600,7 @@ pub struct CertificateReport {
     pub raft_cert: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub api_cert: ::prost::alloc::string::String,
-    /// The CAs in `security.client_ca`.
+    /// The CAs from which the API accepts client certificates.
     #[prost(string, tag = "8")]
     pub client_ca: ::prost::alloc::string::String,
     /// The next order must repeat this value. It and the new keys are valid until the next report.
@@ -7532,6 +7614,9 @@ pub struct CertificateReport {
     /// The challenge of the last order that this process has carried out.
     #[prost(bytes = "bytes", tag = "12")]
     pub last_order: ::prost::bytes::Bytes,
+    /// A new secp256k1 public key, to which the next order can encrypt `credential_keys`.
+    #[prost(bytes = "bytes", tag = "20")]
+    pub one_time_key: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallCertificatesRequest {
@@ -7563,6 +7648,9 @@ pub struct CertificateOrder {
     /// Closes the inbound Raft connections afterwards, so that each peer must authenticate again.
     #[prost(bool, tag = "5")]
     pub close_connections: bool,
+    /// The file `credential-keys`, encrypted to the `one_time_key` of the last report. Such an order changes nothing else.
+    #[prost(bytes = "bytes", tag = "20")]
+    pub credential_keys: ::prost::bytes::Bytes,
 }
 /// Generated client implementations.
 pub mod certificate_service_client {
@@ -8125,6 +8213,343 @@ pub mod clock_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.v1.ClockService";
     impl<T> tonic::server::NamedService for ClockServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetCredentialKeyRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetCredentialKeyRequest {
+    /// As in `CredentialKeyStatus`.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub fingerprint: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub overlaps: bool,
+    /// End the overlap even if a member has not confirmed that it has the key.
+    #[prost(bool, tag = "4")]
+    pub force: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CredentialKeyStatus {
+    /// The key's number, which counts the rotations.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// A hash of the key, of 16 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub fingerprint: ::prost::bytes::Bytes,
+    /// Whether the previous key is still valid.
+    #[prost(bool, tag = "3")]
+    pub overlaps: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaCredentialKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaCredentialKey {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    /// The fingerprint of the newest key on the replica's disk, or empty.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub fingerprint: ::prost::bytes::Bytes,
+    /// Why the replica has not confirmed that it has the key, or empty.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// Describes the credentials of the previous key that the running process accepted last.
+    #[prost(string, repeated, tag = "4")]
+    pub old_credentials: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Generated client implementations.
+pub mod credential_key_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The calls of `muxcli keys`. They need feature level 13.
+    #[derive(Debug, Clone)]
+    pub struct CredentialKeyServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl CredentialKeyServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> CredentialKeyServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> CredentialKeyServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            CredentialKeyServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns which key is in force, without `replicas`.
+        pub async fn get_credential_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetCredentialKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CredentialKeyStatus>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.CredentialKeyService/GetCredentialKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.CredentialKeyService", "GetCredentialKey"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Puts a key in force that a majority of the voters has stored, or ends its overlap with the previous key. The caller's
+        /// macaroon must be from that key. The call is safe to repeat.
+        pub async fn set_credential_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetCredentialKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CredentialKeyStatus>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.CredentialKeyService/SetCredentialKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.CredentialKeyService", "SetCredentialKey"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod credential_key_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with CredentialKeyServiceServer.
+    #[async_trait]
+    pub trait CredentialKeyService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns which key is in force, without `replicas`.
+        async fn get_credential_key(
+            &self,
+            request: tonic::Request<super::GetCredentialKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CredentialKeyStatus>,
+            tonic::Status,
+        >;
+        /// Puts a key in force that a majority of the voters has stored, or ends its overlap with the previous key. The caller's
+        /// macaroon must be from that key. The call is safe to repeat.
+        async fn set_credential_key(
+            &self,
+            request: tonic::Request<super::SetCredentialKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CredentialKeyStatus>,
+            tonic::Status,
+        >;
+    }
+    /// The calls of `muxcli keys`. They need feature level 13.
+    #[derive(Debug)]
+    pub struct CredentialKeyServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> CredentialKeyServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>>
+    for CredentialKeyServiceServer<T>
+    where
+        T: CredentialKeyService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.CredentialKeyService/GetCredentialKey" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_credential_key(service, request))
+                }
+                "/mux.v1.CredentialKeyService/SetCredentialKey" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::set_credential_key(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for CredentialKeyServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.CredentialKeyService";
+    impl<T> tonic::server::NamedService for CredentialKeyServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -9680,6 +10105,284 @@ pub mod ledger_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.v1.LedgerService";
     impl<T> tonic::server::NamedService for LedgerServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUnfinishedWorkRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListUnfinishedWorkResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub unfinished: ::prost::alloc::vec::Vec<UnfinishedWork>,
+    /// The aliases of the front nodes that were not removed. While there is one, a stateless invoice can still be paid.
+    #[prost(string, repeated, tag = "2")]
+    pub front_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnfinishedWork {
+    /// "restore", "reconciliation", "enabled-front-nodes", "active-offers", "open-invoices", "accepted-invoices",
+    /// "unresolved-htlcs", "payments-in-flight", "webhook-events" or "dead-letters".
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Human-readable sentences.
+    #[prost(string, tag = "2")]
+    pub summary: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub remedy: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+pub mod decommission_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct DecommissionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl DecommissionServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> DecommissionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DecommissionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            DecommissionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the work that a shutdown would abandon, by a linearizable read. It changes nothing.
+        pub async fn list_unfinished_work(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListUnfinishedWorkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListUnfinishedWorkResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.DecommissionService/ListUnfinishedWork",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.DecommissionService", "ListUnfinishedWork"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod decommission_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with DecommissionServiceServer.
+    #[async_trait]
+    pub trait DecommissionService: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the work that a shutdown would abandon, by a linearizable read. It changes nothing.
+        async fn list_unfinished_work(
+            &self,
+            request: tonic::Request<super::ListUnfinishedWorkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListUnfinishedWorkResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct DecommissionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> DecommissionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for DecommissionServiceServer<T>
+    where
+        T: DecommissionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.DecommissionService/ListUnfinishedWork" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::list_unfinished_work(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for DecommissionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.DecommissionService";
+    impl<T> tonic::server::NamedService for DecommissionServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
