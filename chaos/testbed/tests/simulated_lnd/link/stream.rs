@@ -1,14 +1,18 @@
 //! Tests how a link opens, keeps and reopens its interceptor stream.
 
 use super::lnd::{LINK_CERT, LINK_MACAROON, TestLnd, WINDOW_BYTES, until};
-use super::payments::{POLICY, TIME, TestScreener, forward, hash, htlc};
+use super::payments::{CHANNEL, POLICY, TIME, TestScreener, forward, hash, htlc};
 use crate::support::{connect, take_slot};
-use mux_proto::lndsim::v1::{AddHtlcsRequest, DropFinalEventsRequest, FreezeReadsRequest, Power};
+use mux_proto::lndapi::lnrpc::{Invoice, lightning_client::LightningClient};
+use mux_proto::lndsim::v1::{
+    AddHtlcRequest, AddHtlcsRequest, DropFinalEventsRequest, FreezeReadsRequest, Power, SetHeightRequest,
+    channel_entry::Status as ChannelStatus,
+};
 use mux_proto::routerrpc::ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::{LocalConsensus, SimulatedOutcome};
 use mux_raft::machine::Command;
-use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, InvoiceState};
+use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, InvoiceState, LND_INTERCEPT_DELTA};
 use mux_testbed::lndsim::{Config, core::Command as LndCommand};
 use muxd::NodeWiring;
 use muxd::link::{LinkPhase, LinkTiming, Links, LinksConfig};
@@ -403,6 +407,29 @@ async fn a_resolution_without_an_event_is_looked_up_on_the_next_stream() {
     rig.lnd.resolve_answered();
     rig.lnd.run(LndCommand::EndStream);
     until("final", || rig.state_of(1) == Some(InvoiceState::Settled)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_stores_the_preimage_in_lnd_for_a_protective_force_close() {
+    let rig = link_up().await;
+    let above_dust = AddHtlcRequest { incoming_amount_msat: 1_000_000, ..htlc(1) };
+    // From this height on, the link gives the peer no more time to settle off chain.
+    let height = above_dust.incoming_expiry - LND_INTERCEPT_DELTA;
+    rig.lnd.add(above_dust);
+    until("settled", || rig.lnd.actions() == [(0, Settle)]).await;
+    rig.lnd.run(LndCommand::SetHeight(SetHeightRequest { height }));
+    until("the channel is closing", || {
+        let channels = rig.lnd.node.state().channels;
+        channels
+            .iter()
+            .any(|channel| channel.chan_id == CHANNEL && channel.status() == ChannelStatus::Closing)
+    })
+    .await;
+    // LND refuses a second invoice with the same preimage.
+    let mut client = LightningClient::new(connect(&rig.lnd.node).await);
+    let added = client.add_invoice(Invoice { r_preimage: vec![1; 32].into(), ..Invoice::default() }).await;
+    let is_duplicate = added.as_ref().is_err_and(|status| status.message().contains("already exists"));
+    assert!(is_duplicate, "LND was not given the preimage: {added:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
