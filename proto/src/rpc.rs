@@ -10,11 +10,19 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tonic::body::Body;
 use tonic::client::GrpcService;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf, Encoder};
+use tonic::codec::{
+    BufferSettings, Codec, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf, Encoder,
+};
 use tonic::codegen::tokio_stream::{Stream, StreamExt as _};
 use tonic::codegen::{Body as HttpBody, BoxFuture, BoxStream, StdError, http};
 use tonic::server::{ServerStreamingService, UnaryService};
 use tonic::{Request, Response, Status};
+
+/// tonic allocates two buffers for each call on each side. Most messages are small, and the allocator caches blocks of this size.
+const BUFFER_BYTES: usize = 1_024;
+
+/// A stream collects this many bytes of ready messages before it sends them. This is tonic's default.
+const YIELD_BYTES: usize = 32 << 10;
 
 /// A codec for messages that are already encoded.
 #[derive(Clone, Copy)]
@@ -43,6 +51,10 @@ impl Encoder for EncodedCodec {
         buffer.put_slice(&message);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+    }
 }
 
 impl Decoder for EncodedCodec {
@@ -51,6 +63,10 @@ impl Decoder for EncodedCodec {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
     }
 }
 

@@ -12,6 +12,7 @@ use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
 use crate::sharing::share_replica;
 use anyhow::anyhow;
+use axum::middleware::{from_fn, from_fn_with_state};
 use mux_proto::lnmux::service_server::ServiceServer;
 use mux_proto::mux::v1::address_service_server::AddressServiceServer;
 use mux_proto::mux::v1::application_service_server::ApplicationServiceServer;
@@ -163,8 +164,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
         .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));
     let routes = add_lnd_services(routes, &context).into_axum_router();
-    let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
-    routes.layer(axum::middleware::from_fn(audit::log_action))
+    routes.layer((from_fn(audit::log_action), from_fn_with_state(context, answer_elsewhere)))
 }
 
 /// The client API's services with their middleware, independent of the transport.
@@ -187,11 +187,16 @@ impl ApiRoutes {
         let routes = add_services(routes.add_service(health_service), Arc::clone(&context));
         let shares = Arc::clone(&context.shares);
         let dispatcher = Arc::new(Dispatcher::new(context, |own| add_services(Routes::default(), own)));
-        let routes = routes.layer(axum::middleware::from_fn_with_state(dispatcher, dispatch));
-        let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
-        let routes = routes.layer(axum::middleware::from_fn(hide_paths));
-        let routes = routes.layer(axum::middleware::from_fn_with_state(shares, share_replica));
-        let routes = routes.layer(admission.with_applications()).layer(InstrumentLayer { stop }).into();
+        // Outermost first. Each `layer` call would add a boxed service, which every outer layer clones for each request.
+        let middleware = (
+            InstrumentLayer { stop },
+            admission.with_applications(),
+            from_fn_with_state(shares, share_replica),
+            from_fn(hide_paths),
+            from_fn_with_state(revocations, check_revocation),
+            from_fn_with_state(dispatcher, dispatch),
+        );
+        let routes = routes.layer(middleware).into();
         let this = Self { routes, health };
         this.set_ready(|_| false).await;
         Ok(this)

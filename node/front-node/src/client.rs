@@ -135,11 +135,6 @@ pub struct LndClient {
     proxied: Arc<OnceLock<ProxyInfo>>,
     kind: Arc<OnceLock<NodeKind>>,
     points: ChannelPoints,
-    lightning: LightningClient<InterceptedService<PeerChannel, Macaroon>>,
-    router: RouterClient<InterceptedService<PeerChannel, Macaroon>>,
-    chain: ChainNotifierClient<InterceptedService<PeerChannel, Macaroon>>,
-    seat: SeatServiceClient<InterceptedService<PeerChannel, Macaroon>>,
-    state: StateClient<PeerChannel>,
 }
 
 impl fmt::Debug for LndClient {
@@ -173,8 +168,6 @@ impl EventSelection {
 impl LndClient {
     /// Wraps a connection without verifying the node. [`Self::checked_info`] verifies it.
     pub(super) fn new(channel: PeerChannel, endpoint: &str, macaroon: Macaroon) -> Self {
-        let state = StateClient::new(channel.clone());
-        let service = InterceptedService::new(channel.clone(), macaroon.clone());
         Self {
             expected: None,
             endpoint: endpoint.to_owned(),
@@ -184,12 +177,11 @@ impl LndClient {
             proxied: Arc::default(),
             kind: Arc::default(),
             points: ChannelPoints::default(),
-            lightning: LightningClient::new(service.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
-            router: RouterClient::new(service.clone()),
-            chain: ChainNotifierClient::new(service.clone()),
-            seat: SeatServiceClient::new(service),
-            state,
         }
+    }
+
+    fn lightning(&self) -> LightningClient<InterceptedService<PeerChannel, Macaroon>> {
+        LightningClient::new(self.authorized()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
     /// Sets the public key and network that the node must have.
@@ -249,7 +241,7 @@ impl LndClient {
     /// # Errors
     /// [`LndError::NotActive`], or the call failed.
     pub async fn require_active(&self) -> Result<(), LndError> {
-        let mut client = self.state.clone();
+        let mut client = StateClient::new(self.channel.clone());
         let answer = async {
             let answer = client.get_state(GetStateRequest {}).await?;
             if answer.metadata().get(FRONT_NODE_KIND).is_some_and(|kind| kind == NodeKind::Cln.label()) {
@@ -297,7 +289,7 @@ impl LndClient {
     /// # Errors
     /// [`LndError::Refused`] if a preflight check fails. Otherwise, the call failed.
     pub async fn checked_info(&self) -> Result<GetInfoResponse, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let info = self.once("GetInfo", client.get_info(GetInfoRequest {})).await?;
         if let Some((node, network)) = &self.expected {
             gate::check(&info, node, network, &self.endpoint)?;
@@ -311,7 +303,7 @@ impl LndClient {
 
     /// Lists all open channels, active or not, with their pending HTLCs.
     pub async fn list_channels(&self) -> Result<Vec<Channel>, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.list_channels(ListChannelsRequest::default());
         Ok(self.remember_points(self.once("ListChannels", call).await?.channels))
     }
@@ -319,21 +311,21 @@ impl LndClient {
     /// Lists channels like [`Self::list_channels`], but with a timeout of minutes. Waiting is better than retrying,
     /// because each call adds the same load to a busy LND.
     pub async fn list_channels_patiently(&self) -> Result<Vec<Channel>, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.list_channels(ListChannelsRequest::default());
         Ok(self.remember_points(self.within("ListChannels", LIST_DEADLINE, call).await?.channels))
     }
 
     /// Returns whether a channel waits for the confirmation of its closing transaction.
     pub async fn has_unconfirmed_close(&self) -> Result<bool, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.pending_channels(mux_proto::lnrpc::PendingChannelsRequest::default());
         Ok(!self.once("PendingChannels", call).await?.waiting_close_channels.is_empty())
     }
 
     /// Returns whether a channel has begun to close and is not fully resolved.
     pub async fn has_closing_channel(&self) -> Result<bool, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.pending_channels(mux_proto::lnrpc::PendingChannelsRequest::default());
         let pending = self.once("PendingChannels", call).await?;
         Ok(!pending.waiting_close_channels.is_empty() || !pending.pending_force_closing_channels.is_empty())
@@ -341,7 +333,7 @@ impl LndClient {
 
     /// Lists the channels that are closed and fully resolved.
     pub async fn closed_channels(&self) -> Result<Vec<ChannelCloseSummary>, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.closed_channels(ClosedChannelsRequest::default());
         Ok(self.once("ClosedChannels", call).await?.channels)
     }
@@ -352,7 +344,7 @@ impl LndClient {
         chan_id: u64,
         htlc_id: u64,
     ) -> Result<Option<LookupHtlcResolutionResponse>, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call =
             client.lookup_htlc_resolution(LookupHtlcResolutionRequest { chan_id, htlc_index: htlc_id });
         match self.once("LookupHtlcResolution", call).await {
@@ -368,7 +360,7 @@ impl LndClient {
     /// The call failed, or LND rejected the request.
     pub async fn force_close(&self, channel: ChannelPoint) -> Result<(), LndError> {
         const CALL: &str = "CloseChannel";
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.close_channel(CloseChannelRequest { channel_point: Some(channel), force: true });
         let mut updates: Streaming<CloseStatusUpdate> = self.subscribe(CALL, call).await?;
         self.once(CALL, async { updates.message().await.map(Response::new) }).await.map(|_| ())
@@ -380,7 +372,7 @@ impl LndClient {
     /// Retries until LND responds.
     pub async fn may_close_channels(&self) -> bool {
         permissions::is_permitted(|| async {
-            let mut client = self.lightning.clone();
+            let mut client = self.lightning();
             self.subscribe("CloseChannel", client.close_channel(CloseChannelRequest::default())).await
         })
         .await
@@ -394,14 +386,14 @@ impl LndClient {
     /// Like [`Self::htlc_events`], for a selection of the events.
     #[doc(hidden)]
     pub async fn htlc_events_of(&self, selection: EventSelection) -> Result<Streaming<HtlcEvent>, LndError> {
-        let mut client = self.router.clone();
+        let mut client = RouterClient::new(self.authorized());
         let call = client.subscribe_htlc_events(selection.request(SubscribeHtlcEventsRequest {}));
         self.subscribe("SubscribeHtlcEvents", call).await
     }
 
     /// Subscribes to blocks. LND sends the current tip immediately, and then every new block.
     pub async fn block_epochs(&self) -> Result<Streaming<BlockEpoch>, LndError> {
-        let mut client = self.chain.clone();
+        let mut client = ChainNotifierClient::new(self.authorized());
         let call = client.register_block_epoch_ntfn(BlockEpoch::default());
         self.subscribe("RegisterBlockEpochNtfn", call).await
     }
@@ -419,7 +411,7 @@ impl LndClient {
         selection: EventSelection,
     ) -> Result<Streaming<ChannelEventUpdate>, LndError> {
         const CALL: &str = "SubscribeChannelEvents";
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let answer = client.subscribe_channel_events(selection.request(ChannelEventSubscription {})).await;
         answer.map(Response::into_inner).map_err(|status| self.error(CALL, &status))
     }
@@ -434,7 +426,7 @@ impl LndClient {
         &self,
         answers: impl Stream<Item = ForwardHtlcInterceptResponse> + Send + 'static,
     ) -> Result<InterceptorStream, LndError> {
-        let mut client = self.router.clone();
+        let mut client = RouterClient::new(self.authorized());
         let answer = client.htlc_interceptor(answers).await;
         answer.map(Response::into_inner).map_err(|status| self.error("HtlcInterceptor", &status))
     }
@@ -444,7 +436,7 @@ impl LndClient {
         &self,
         requests: impl Stream<Item = SitRequest> + Send + 'static,
     ) -> Result<Streaming<SitResponse>, LndError> {
-        let mut client = self.seat.clone();
+        let mut client = SeatServiceClient::new(self.authorized());
         self.subscribe("Sit", client.sit(requests)).await
     }
 

@@ -317,6 +317,7 @@ impl Archive for DiskArchive {
     fn append(&self, records: Vec<NewRecord>) -> Result<(), ArchiveUnreadable> {
         let started = Instant::now();
         let mut queue = self.queue()?;
+        let was_empty = queue.is_empty();
         for record in records {
             if !queue.bounds.take(record.number, record.hash_after)? {
                 match self.hash_after(&queue, record.number) {
@@ -330,8 +331,12 @@ impl Archive for DiskArchive {
             }
             queue.push(record);
         }
+        // Otherwise the writer is already gathering a batch, and has a timer for it.
+        let has_work = was_empty || queue.has_batch();
         drop(queue);
-        self.shared.work.notify_one();
+        if has_work {
+            self.shared.work.notify_one();
+        }
         metrics::histogram!("mux_archive_append_seconds").record(started.elapsed().as_secs_f64());
         Ok(())
     }

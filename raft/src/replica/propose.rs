@@ -162,8 +162,6 @@ impl Proposer {
                     self.local.latch.reason().unwrap_or_else(|| "shutdown was requested".into()),
                 )
             })?;
-        let request =
-            encode_request(&command, request_id).map_err(|error| unavailable(&error.to_string()))?;
         let mut hint = None;
         loop {
             if let Some(reason) = self.local.latch.reason() {
@@ -173,7 +171,10 @@ impl Proposer {
                 Some(leader) if leader == self.local.id || self.is_too_new_for(leader, &command) => {
                     self.propose_here(&command, request_id, deadline).await
                 }
-                Some(leader) => self.forward(leader, &request, deadline).await,
+                Some(leader) => match encode_request(&command, request_id) {
+                    Ok(request) => self.forward(leader, request, deadline).await,
+                    Err(error) => ProposalOutcome::Refused(error.to_string()),
+                },
                 None => ProposalOutcome::NotLeader { leader: None, reason: "no leader is known".into() },
             };
             let reason = match attempt {
@@ -272,7 +273,7 @@ impl Proposer {
         self.writes.write(command, urgency, deadline).await
     }
 
-    async fn forward(&self, leader: ReplicaId, request: &Bytes, deadline: Instant) -> ProposalOutcome {
+    async fn forward(&self, leader: ReplicaId, request: Bytes, deadline: Instant) -> ProposalOutcome {
         let nobody = |reason: String| ProposalOutcome::NotLeader { leader: None, reason };
         let mut client = match self.local.gateway_of(leader) {
             Ok(client) => client,
@@ -281,7 +282,7 @@ impl Proposer {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let message = pb::ProposeRequest {
             header: Some(self.local.peers.header(leader)),
-            request: request.clone(),
+            request,
             timeout_ms: u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX),
         };
         let mut call = Request::new(message);

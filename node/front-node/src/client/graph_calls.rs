@@ -23,7 +23,7 @@ impl LndClient {
 
     /// Returns the routing policies of one of LND's channels, also of a private one.
     pub async fn channel_edge(&self, chan_id: u64) -> Result<ChannelEdge, LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         self.once("GetChanInfo", client.get_chan_info(ChanInfoRequest { chan_id, ..Default::default() }))
             .await
     }

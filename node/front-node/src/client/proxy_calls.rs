@@ -15,7 +15,7 @@ impl LndClient {
         if self.expected.is_some() {
             return self.answers().await;
         }
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         // Look up a channel that cannot exist (id 0), because only the response matters.
         let call = client.lookup_htlc_resolution(LookupHtlcResolutionRequest::default());
         self.any_answer("LookupHtlcResolution", call).await.map(drop)
@@ -30,7 +30,7 @@ impl LndClient {
     /// # Errors
     /// [`Refusal::NoMacaroons`], or LND did not respond.
     pub async fn asks_for_macaroons(&self) -> Result<(), LndError> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.list_macaroon_i_ds(ListMacaroonIDsRequest {});
         let refused = self.any_answer("ListMacaroonIDs", call).await?;
         // A permission error also shows that LND checks macaroons.
@@ -47,7 +47,7 @@ impl LndClient {
     /// [`Refusal::Macaroon`], or the call failed.
     pub async fn accepts_macaroon(&self) -> Result<(), LndError> {
         let macaroon = hex::decode(self.macaroon.0.read().as_bytes()).unwrap_or_default();
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.check_macaroon_permissions(interceptor_permission(macaroon.into()));
         self.once("CheckMacaroonPermissions", call).await.map(drop)
     }
@@ -96,7 +96,7 @@ impl LndClient {
     /// # Errors
     /// The status that LND would return to that client, or `UNAVAILABLE` after a timeout.
     pub async fn may_intercept(&self, macaroon: bytes::Bytes) -> Result<(), Status> {
-        let mut client = self.lightning.clone();
+        let mut client = self.lightning();
         let call = client.check_macaroon_permissions(interceptor_permission(macaroon));
         match tokio::time::timeout(CALL_DEADLINE, call).await {
             Ok(Ok(_)) => Ok(()),
