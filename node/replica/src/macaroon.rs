@@ -39,7 +39,9 @@ use muxd_common::macaroon as format;
 pub use muxd_common::macaroon::{Macaroon, Malformed};
 pub use permission::{Permission, Standard};
 pub use refusal::Refusal;
-pub use revocations::{REVOCATION_LEASE, Revocations, check_revocation, credential_key_of};
+pub use revocations::{
+    REVOCATION_LEASE, ROTATION_LEASE, RevocableKey, Revocations, check_revocation, credential_key_of,
+};
 pub use revoked::RevokedCredentials;
 
 #[cfg(test)]

@@ -401,6 +401,14 @@ impl Rpc {
             || (is_from_console && self.permissions == Some(WRITE_INVOICES))
     }
 
+    /// Returns whether the RPC changes the cluster, and always needs a quorum for that. This leaves out payments, which
+    /// only a revocable macaroon can make.
+    pub(crate) fn is_write(&self) -> bool {
+        let may_write = self.permissions.unwrap_or_default().iter().any(|(_, action)| *action != "read");
+        let is_read = self.permissions == Some(SIGN_MESSAGES) || matches!(self.rest, Some((Verb::Get, _)));
+        self.needs_quorum && may_write && !is_read
+    }
+
     /// Returns whether a session token is valid for this RPC. A session can neither bake a macaroon nor renew itself.
     pub fn is_for_console(&self) -> bool {
         self.rest.is_some() && self.path.starts_with("/mux.v1.") && self.path != LOGIN
@@ -520,6 +528,15 @@ mod tests {
             }
             let is_granted = matches!(applications, ApplicationAccess::Granted(_));
             assert!(!(is_granted && *is_long_lived), "{path} would outlive its privilege");
+        }
+    }
+
+    #[test]
+    fn an_rpc_that_needs_a_quorum_and_is_audited_is_a_write_unless_it_only_lists() {
+        for rpc in RPCS {
+            let is_list = rpc.path.contains("/List");
+            assert!(rpc.is_write() || !rpc.needs_quorum || !rpc.is_audited(false) || is_list, "{}", rpc.path);
+            assert!(!(rpc.is_write() && (is_list || rpc.is_long_lived)), "{}", rpc.path);
         }
     }
 

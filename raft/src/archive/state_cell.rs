@@ -3,6 +3,7 @@
 use super::recent_hashes::RecentHashes;
 use super::{Archive, MemoryArchive};
 use crate::machine::State;
+use crate::machine::credential_key::KeyPhase;
 use crate::types::LogIndex;
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -12,6 +13,8 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub struct StateCell {
     state: RwLock<State>,
+    /// A copy from the state, which every API call reads.
+    credential_key: RwLock<KeyPhase>,
     archive: Arc<dyn Archive>,
     applied: watch::Sender<LogIndex>,
     hashes: RecentHashes,
@@ -30,6 +33,7 @@ impl StateCell {
     pub fn new(state: State, archive: Arc<dyn Archive>) -> Self {
         let (applied, _) = watch::channel(state.applied().index);
         Self {
+            credential_key: RwLock::new(state.credential_key()),
             state: RwLock::new(state),
             archive,
             applied,
@@ -41,6 +45,14 @@ impl StateCell {
     /// Reads the applied state. Keep `reader` short, because it blocks the application of entries.
     pub fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
         reader(&self.state.read())
+    }
+
+    /// Returns [`State::credential_key`] without waiting for a batch that is being applied. It is never older than a
+    /// state that was read before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn credential_key(&self) -> KeyPhase {
+        *self.credential_key.read()
     }
 
     /// Returns the archive of records that were moved out of the state. To get a consistent view, pass it the
@@ -85,6 +97,7 @@ impl StateCell {
         let (result, index) = {
             let mut state = self.state.write();
             let result = writer(&mut state);
+            *self.credential_key.write() = state.credential_key();
             (result, state.applied().index)
         };
         self.applied.send_replace(index);

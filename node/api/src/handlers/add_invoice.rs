@@ -18,6 +18,7 @@ use muxd_lightning::invoice::{
     self, FallbackAddress, InvoiceDescription, InvoiceHash, InvoiceSpec, IssuedInvoice,
 };
 use muxd_lightning::secrets::Label;
+use muxd_replica::macaroon::RevocableKey;
 use sha2::{Digest as _, Sha256};
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
@@ -60,6 +61,8 @@ pub(super) struct InvoiceParams {
     pub(super) fallback: Option<FallbackAddress>,
     /// The client's idempotency key, or empty if there is none.
     pub(super) idempotency_key: String,
+    /// The caller's key, if the RPC is admitted without a quorum. It is checked again before the invoice is stored.
+    pub(super) caller: Option<RevocableKey>,
 }
 
 impl Default for InvoiceParams {
@@ -74,6 +77,7 @@ impl Default for InvoiceParams {
             min_final_cltv: 0,
             fallback: None,
             idempotency_key: String::new(),
+            caller: None,
         }
     }
 }
@@ -95,6 +99,7 @@ pub(super) async fn add_invoice(
     request: Request<proto::AddInvoiceRequest>,
 ) -> RpcResult<proto::AddInvoiceResponse> {
     let deadline = deadline(request.metadata());
+    let caller = request.extensions().get::<RevocableKey>().copied();
     let request = request.into_inner();
     let origin = origin(&request)?;
     let fallback = match request.fallback_address.as_str() {
@@ -119,6 +124,7 @@ pub(super) async fn add_invoice(
         origin,
         fallback,
         idempotency_key: request.idempotency_key,
+        caller,
         ..InvoiceParams::default()
     };
     let created = context.create_invoice(&params, deadline).await?;
@@ -168,6 +174,12 @@ impl Context {
             }
             spec => spec?,
         };
+        let is_stored = params.origin != PreimageSource::Stateless;
+        if let Some(caller) = params.caller.filter(|_| is_stored) {
+            let limit = deadline.saturating_duration_since(Instant::now());
+            let admitted = self.revocations.admit_write(caller, limit).await;
+            admitted.map_err(|why| ApiError::Unavailable(format!("{why:#}")))?;
+        }
         let margin_blocks = self.read_cluster(|state| state.settings().margin_blocks);
         if matches!(params.origin, PreimageSource::Hold(_)) {
             warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
@@ -175,7 +187,6 @@ impl Context {
         }
         warnings.extend(invoice::make_payable(&mut spec, margin_blocks));
         // Date a stored invoice ahead if it could otherwise expire before it is committed.
-        let is_stored = params.origin != PreimageSource::Stateless;
         let ahead_s = if is_stored { STORED_LIFETIME_S_MIN.saturating_sub(spec.expiry_s) } else { 0 };
         let (date_s, log_offset_s) = self.invoice_time()?;
         let now_secs = date_s.saturating_add(ahead_s);

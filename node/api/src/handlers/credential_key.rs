@@ -18,7 +18,7 @@ use mux_raft::machine::{State, level};
 use mux_raft::types::ReplicaId;
 use muxd_replica::audit;
 use muxd_replica::credentials::{KEY_REMEDY, KeyFile, ValidKeys};
-use muxd_replica::macaroon::{Bakery, REVOCATION_LEASE, credential_key_of};
+use muxd_replica::macaroon::{Bakery, REVOCATION_LEASE, ROTATION_LEASE, credential_key_of};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -68,6 +68,11 @@ impl CredentialKeyService for CredentialKeyApi {
         }
         if logged.overlaps || logged.rank() < wanted.rank() {
             Box::pin(advance(context, &file, overlaps, deadline)).await?;
+        }
+        if !overlaps {
+            // After its lease, no replica writes for an old credential. A replica without the key has the longer lease.
+            let is_forced = force && replicas.iter().any(|one| !one.error.is_empty());
+            sleep(if is_forced { ROTATION_LEASE } else { REVOCATION_LEASE }).await;
         }
         Ok(status(context.read_cluster(State::credential_key), replicas))
     }
@@ -119,8 +124,8 @@ pub(super) async fn report(context: &Context) -> ReplicaCredentialKey {
     ReplicaCredentialKey { fingerprint, old_credentials, ..Default::default() }
 }
 
-/// Checks that a majority of the voters has the key. A member without it would accept the old credentials until it has
-/// caught up, so the end of the overlap `needs_all`.
+/// Checks that a majority of the voters has the key. A member without it serves reads to the old credentials until it
+/// has caught up, so the end of the overlap `needs_all`.
 fn check_holders(
     context: &Context,
     replicas: &[ReplicaCredentialKey],
@@ -158,8 +163,6 @@ async fn advance(
     }
     if !overlaps {
         context.submit(set(false).into(), None, deadline).await?;
-        // After the lease, no replica accepts the old credentials.
-        sleep(REVOCATION_LEASE).await;
     }
     tracing::info!(number = file.phase().number, overlaps, "the credential key is in force");
     Ok(())

@@ -20,6 +20,7 @@ use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;
 use muxd_lightning::invoice::{self, InvoiceDescription};
 use muxd_replica::audit;
+use muxd_replica::macaroon::RevocableKey;
 use std::sync::Arc;
 use tonic::{Request, Response};
 
@@ -47,7 +48,8 @@ impl Service for LnmuxService {
         request: Request<proto::AddInvoiceRequest>,
     ) -> RpcResult<proto::AddInvoiceResponse> {
         let deadline = deadline(request.metadata());
-        let wanted = wanted(request.into_inner())?;
+        let caller = request.extensions().get::<RevocableKey>().copied();
+        let wanted = InvoiceParams { caller, ..wanted(request.into_inner())? };
         let created = self.0.create_invoice(&wanted, deadline).await?;
         let mut preimage = bytes::Bytes::new();
         if self.0.config.return_preimage {

@@ -5,6 +5,7 @@
 
 use super::file::KeyFile;
 use mux_raft::machine::State;
+use mux_raft::machine::credential_key::KeyPhase;
 use muxd_lightning::keys::{ClusterKeys, DefinitionKey};
 use parking_lot::{Mutex, RwLock};
 use std::path::PathBuf;
@@ -109,7 +110,17 @@ impl Keyring {
 
     /// Returns the keys that are valid at this state.
     pub fn at(&self, state: &State) -> Result<ValidKeys, MissingKey> {
-        let (logged, files) = (state.credential_key(), self.files.read());
+        self.in_phase(state.credential_key())
+    }
+
+    /// Returns whether the replica has no key besides key 0.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.read().iter().all(Option::is_none)
+    }
+
+    /// Returns the keys that are valid in this phase of the Raft log.
+    pub(crate) fn in_phase(&self, logged: KeyPhase) -> Result<ValidKeys, MissingKey> {
+        let files = self.files.read();
         let fitting = files.iter().flatten().filter(|loaded| loaded.file.fits(logged));
         let Some(loaded) = fitting.max_by_key(|loaded| rank(loaded)) else {
             let current = NumberedKeys { number: 0, keys: Arc::clone(&self.seed) };

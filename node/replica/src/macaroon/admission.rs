@@ -201,20 +201,18 @@ impl MacaroonAuthorizer {
                 request.extensions_mut().insert(ApplicationCaller { id, root_key, may_pay, style });
                 (Some(root_key), Some(id), true)
             }
-            // The other RPCs that need no permission change nothing, so they skip the read barrier.
+            // The other RPCs that need no permission change nothing, so a revocation needs no read barrier for them.
             Credential::Macaroon(id) => {
                 (Some(id), None, id != DEFAULT_ROOT_KEY && (!needs.is_empty() || payment_caller.is_some()))
             }
             Credential::AdminToken | Credential::None | Credential::Invalid => (None, None, false),
         };
-        let (credential_key, needs_barrier) = (verifier.number, is_revocable || verifier.number < newest);
-        request.extensions_mut().insert(RevocableKey {
-            id,
-            application,
-            credential_key,
-            needs_barrier,
-            style,
-        });
+        // Without a keyring, nothing ends the other credentials.
+        if is_revocable || self.rotation.is_some() {
+            let (credential_key, is_revocable) = (verifier.number, is_revocable || verifier.number < newest);
+            let key = RevocableKey { id, application, credential_key, is_revocable, style };
+            request.extensions_mut().insert(key);
+        }
         if is_login && let Ok((macaroon, _)) = opened {
             let admitted = AdmittedCaller(Arc::new((macaroon, permitted, verifier.tokens.clone())));
             request.extensions_mut().insert(admitted);
@@ -226,7 +224,11 @@ impl MacaroonAuthorizer {
     /// number of the newest key that this replica has.
     fn verifier_of(&self, sent: &[u8]) -> Result<(Cow<'_, Verifier>, u32), MissingKey> {
         let Some((keyring, consensus)) = &self.rotation else { return Ok((Cow::Borrowed(&self.first), 0)) };
-        let valid = consensus.state().read(|state| keyring.at(state))?;
+        let logged = consensus.state().credential_key();
+        if logged.number == 0 && keyring.is_empty() {
+            return Ok((Cow::Borrowed(&self.first), 0));
+        }
+        let valid = keyring.in_phase(logged)?;
         let other =
             valid.other.as_ref().map(|other| self.verifier(other)).filter(|other| other.has_issued(sent));
         Ok((other.unwrap_or_else(|| self.verifier(&valid.current)), valid.newest_number()))

@@ -6,25 +6,27 @@
 //! A replica that reaches no quorum cannot know of later revocations. It serves only the RPCs that need no quorum, and
 //! checks their macaroons against the state that it has applied.
 //!
-//! The end of a rotation revokes every credential of the previous key, including the admin token, in the same way.
+//! The end of a rotation revokes every credential of the previous key, including the admin token, in the same way. A replica
+//! may have missed the whole rotation, so a write needs a barrier with any credential. That barrier serves for
+//! [`ROTATION_LEASE`]. The other calls of a credential that cannot be revoked never wait, and are checked when they respond.
 
 mod late_requests;
 mod old_uses;
 mod open_calls;
 
 use super::Refusal;
-use super::admission::refuse;
+use super::admission::{AdmissionKeys, refuse};
 use super::methods::ErrorStyle;
 use super::revoked::is_revoked_in_log;
 use crate::audit::{CallRecord, RefusalLog};
 use crate::grpc_timeout::{shorten_timeout, timeout_of};
-use crate::rpc;
-use anyhow::{anyhow, bail};
+use crate::rpc::{self, Rpc};
+use anyhow::{anyhow, bail, ensure};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use late_requests::AdmittedCall;
-use mux_raft::consensus::Consensus;
+use mux_raft::consensus::{Consensus, ProposeError};
 use mux_raft::types::ApplicationId;
 use old_uses::OldUses;
 use open_calls::KeyWatches;
@@ -39,6 +41,11 @@ use tonic::Status;
 #[doc(hidden)]
 pub const REVOCATION_LEASE: Duration = Duration::from_millis(250);
 
+/// The lease for a credential that only a rotation can end. `SetCredentialKey` waits this long if it ends the overlap
+/// although a member lacks the new key.
+#[doc(hidden)]
+pub const ROTATION_LEASE: Duration = Duration::from_secs(5);
+
 /// How long a call that needs no quorum waits for a read barrier.
 const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
 
@@ -49,8 +56,9 @@ const ISSUING_WITH_OLD_KEY: &str = "it is from the previous credential key, and 
                                     credential: use a macaroon of the new key";
 
 /// A request extension: the keys of the credential that admitted the call.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RevocableKey {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct RevocableKey {
     /// The root key, which the admin token does not have.
     pub(super) id: Option<u64>,
     /// The application whose current key it must be.
@@ -58,7 +66,7 @@ pub(super) struct RevocableKey {
     /// The number of the credential key.
     pub(super) credential_key: u32,
     /// Whether the root key can be revoked, or this replica has a newer credential key.
-    pub(super) needs_barrier: bool,
+    pub(super) is_revocable: bool,
     pub(super) style: ErrorStyle,
 }
 
@@ -66,7 +74,9 @@ pub(super) struct RevocableKey {
 #[doc(hidden)]
 #[must_use]
 pub fn credential_key_of(extensions: &http::Extensions) -> Option<u32> {
-    extensions.get::<RevocableKey>().map(|key| key.credential_key)
+    let key = extensions.get::<RevocableKey>().map(|key| key.credential_key);
+    // Without a keyring, only key 0 is valid.
+    key.or_else(|| extensions.get::<AdmissionKeys>().map(|_| 0))
 }
 
 /// The state of [`check_revocation`].
@@ -93,8 +103,42 @@ impl Revocations {
         }
     }
 
+    /// Checks the key before a write, for the handler of an RPC that the table declares as `without_quorum`.
+    /// [`check_revocation`] replaces the error for an invalid key with its refusal.
+    pub async fn admit_write(&self, key: RevocableKey, limit: Duration) -> anyhow::Result<()> {
+        self.catch_up_for_write(key, limit).await?;
+        ensure!(!self.is_revoked(key), "the credential is no longer valid");
+        Ok(())
+    }
+
     /// Waits at most `limit` until the applied state is current enough for the call.
-    async fn catch_up(&self, needs_quorum: bool, limit: Duration) -> anyhow::Result<()> {
+    async fn catch_up(&self, key: RevocableKey, rpc: Option<&Rpc>, limit: Duration) -> Result<(), Status> {
+        if self.is_revocable(key) {
+            let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
+            self.catch_up_for_revocation(needs_quorum, limit).await.map_err(|why| cannot_check(&why))
+        } else if rpc.is_some_and(Rpc::is_write) {
+            self.catch_up_for_write(key, limit).await.map_err(|why| Status::unavailable(format!("{why:#}")))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Without a quorum, this fails with the text that the write itself would fail with.
+    async fn catch_up_for_write(&self, key: RevocableKey, limit: Duration) -> anyhow::Result<()> {
+        let lease = if self.is_revocable(key) { REVOCATION_LEASE } else { ROTATION_LEASE };
+        let has_lease = self.confirmed.lock().is_some_and(|at| at.elapsed() < lease);
+        // A suspended replica passes no read barrier and no proposal, but its operator can still change the members.
+        if has_lease || self.consensus.suspension().is_some() {
+            return Ok(());
+        }
+        self.confirm(limit).await.map_err(|error| match error.downcast::<ProposeError>() {
+            Ok(ProposeError::Unavailable(why)) => anyhow::Error::msg(why),
+            Ok(other) => other.into(),
+            Err(late) => late,
+        })
+    }
+
+    async fn catch_up_for_revocation(&self, needs_quorum: bool, limit: Duration) -> anyhow::Result<()> {
         let confirmed = *self.confirmed.lock();
         if confirmed.is_some_and(|at| at.elapsed() < REVOCATION_LEASE) {
             return Ok(());
@@ -131,7 +175,7 @@ impl Revocations {
     /// Returns the root keys of the previous credential key that were used since the rotation began, each with the time
     /// since its last use, and the latest first. `None` is the admin token. An open stream counts as a use right now.
     pub fn old_credentials(&self) -> Vec<(Option<u64>, Duration)> {
-        let number = self.consensus.state().read(|state| state.credential_key().number);
+        let number = self.consensus.state().credential_key().number;
         let Some(previous) = number.checked_sub(1) else { return Vec::new() };
         self.watches.open_root_keys(previous).into_iter().for_each(|id| self.old_uses.note(previous, id));
         self.old_uses.of(previous)
@@ -139,11 +183,11 @@ impl Revocations {
 
     /// Returns whether a newer credential key is in force.
     fn is_old(&self, key: RevocableKey) -> bool {
-        self.consensus.state().read(|state| state.credential_key().number > key.credential_key)
+        self.consensus.state().credential_key().number > key.credential_key
     }
 
-    fn needs_barrier(&self, key: RevocableKey) -> bool {
-        key.needs_barrier || self.is_old(key)
+    fn is_revocable(&self, key: RevocableKey) -> bool {
+        key.is_revocable || self.is_old(key)
     }
 
     fn is_revoked(&self, key: RevocableKey) -> bool {
@@ -173,7 +217,7 @@ impl Revocations {
 }
 
 fn is_retired(consensus: &dyn Consensus, key: RevocableKey) -> bool {
-    consensus.state().read(|state| state.credential_key().has_retired(key.credential_key))
+    consensus.state().credential_key().has_retired(key.credential_key)
 }
 
 /// Returns whether the Raft log has revoked the root key or retired the credential key.
@@ -198,17 +242,17 @@ pub async fn check_revocation(
     };
     let arrived = Instant::now();
     let rpc = rpc::find(request.uri().path());
-    let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
-    if this.needs_barrier(key) {
+    let (is_revocable, is_write) = (this.is_revocable(key), rpc.is_some_and(Rpc::is_write));
+    if is_revocable || is_write {
         let limit = timeout_of(request.headers()).map_or(Duration::MAX, |budget| budget / 4 * 3);
         // An unknown key may be newer than the latest barrier, so only a new barrier can justify its refusal.
         let caught_up = if this.is_unknown(key) {
-            this.confirm(limit).await
+            this.confirm(limit).await.map_err(|why| cannot_check(&why))
         } else {
-            this.catch_up(needs_quorum, limit).await
+            this.catch_up(key, rpc, limit).await
         };
-        if let Err(why) = caught_up {
-            return cannot_check(&why).into_http();
+        if let Err(status) = caught_up {
+            return status.into_http();
         }
         shorten_timeout(request.headers_mut(), arrived.elapsed());
     }
@@ -227,14 +271,15 @@ pub async fn check_revocation(
     }
     let call = Arc::new(call);
     let (revocations, record) = (Arc::clone(&this), Arc::clone(&call));
-    let admitted = AdmittedCall { revocations, key, record, needs_quorum, admitted: Instant::now() };
+    let admitted = AdmittedCall { revocations, key, record, rpc, admitted: Instant::now() };
     let response = next.run(request.map(|body| admitted.guard(body))).await;
     // If a rotation began during the call, the response can have a credential of the new key.
     if is_issuing && this.is_old(key) {
         return this.refuse_to_issue(key, &call);
     }
-    // The handler may have waited for the quorum to return and then read current data, so check for a revocation again.
-    if !needs_quorum && this.is_revoked(key) { this.refuse(key, &call).into_http() } else { response }
+    // If the call needed no barrier, the replica may have caught up during it, and the handler may have read current data.
+    let needed_barrier = if is_revocable { rpc.is_none_or(|rpc| rpc.needs_quorum) } else { is_write };
+    if !needed_barrier && this.is_revoked(key) { this.refuse(key, &call).into_http() } else { response }
 }
 
 #[cfg(test)]

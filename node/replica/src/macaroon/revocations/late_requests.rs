@@ -3,8 +3,9 @@
 //! A call is admitted by its headers. Without this check, a client could open calls, and complete them at any time after
 //! its macaroon is revoked.
 
-use super::{REVOCATION_LEASE, RevocableKey, Revocations, cannot_check};
+use super::{REVOCATION_LEASE, RevocableKey, Revocations};
 use crate::audit::CallRecord;
+use crate::rpc::Rpc;
 use axum::body::Body;
 use http_body_util::{BodyExt as _, StreamBody};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ pub(super) struct AdmittedCall {
     pub(super) revocations: Arc<Revocations>,
     pub(super) key: RevocableKey,
     pub(super) record: Arc<CallRecord>,
-    pub(super) needs_quorum: bool,
+    pub(super) rpc: Option<&'static Rpc>,
     pub(super) admitted: Instant,
 }
 
@@ -40,10 +41,7 @@ impl AdmittedCall {
         if self.admitted.elapsed() < REVOCATION_LEASE {
             return Ok(());
         }
-        if self.revocations.needs_barrier(self.key) {
-            let caught_up = self.revocations.catch_up(self.needs_quorum, Duration::MAX).await;
-            caught_up.map_err(|why| cannot_check(&why))?;
-        }
+        self.revocations.catch_up(self.key, self.rpc, Duration::MAX).await?;
         if self.revocations.is_revoked(self.key) {
             return Err(self.revocations.refuse(self.key, &self.record));
         }

@@ -12,11 +12,13 @@ use mux_raft::machine::Command;
 use mux_raft::machine::definition::DefinitionCommand::SetCredentialKey;
 use muxd_console::token::Purpose;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use std::sync::mpsc;
 use tonic::Code;
 use tower::ServiceExt as _;
 
 const READ: &str = "/mux.v1.WebhookService/ListWebhooks";
 const ISSUE: &str = "/mux.v1.WebhookService/GetWebhookSecret";
+const STATUS: &str = "/mux.v1.ClusterService/GetStatus";
 const STREAM: &str = "/mux.v1.InvoiceService/SubscribeEvents";
 const VALID: [Code; 3] = [Code::Ok; 3];
 const REFUSED: [Code; 3] = [Code::Unauthenticated; 3];
@@ -145,6 +147,34 @@ async fn a_replica_that_has_the_next_key_but_no_quorum_does_not_vouch_for_an_old
     replica.add_key(None);
     replica.local.set_weather(SimulatedOutcome::NoQuorum);
     assert_eq!(replica.codes(&seed()).await, [Code::Unavailable; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn during_the_overlap_an_old_credential_still_gets_the_status_without_a_quorum() {
+    let replica = Replica::new();
+    replica.log(&replica.add_key(None));
+    replica.local.set_weather(SimulatedOutcome::NoQuorum);
+    tokio::time::sleep(STARTUP).await;
+    for old in credentials(&seed()) {
+        assert_eq!(replica.status(&old, STATUS).await.code(), Code::Ok);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_admin_token_is_admitted_while_the_state_is_locked_for_a_batch() {
+    let (replica, [token, ..]) = (Replica::new(), credentials(&seed()));
+    assert_eq!(replica.status(&token, READ).await.code(), Code::Ok);
+    let ((locked, is_locked), (release, released)) = (mpsc::sync_channel(1), mpsc::sync_channel(1));
+    let local = Arc::clone(&replica.local);
+    let batch = std::thread::spawn(move || {
+        local.state().write(|_| {
+            locked.send(()).unwrap();
+            released.recv_timeout(Duration::from_secs(10))
+        })
+    });
+    is_locked.recv().unwrap();
+    assert_eq!(replica.status(&token, READ).await.code(), Code::Ok);
+    assert_eq!((release.send(()), batch.join().unwrap()), (Ok(()), Ok(())), "the call waited for the batch");
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,8 @@ use super::*;
 use axum::body::Body;
 use mux_raft::consensus::{Committed, ProposeError, RaftStatus, StateCell};
 use mux_raft::local::{LocalConsensus, SimulatedOutcome};
+use mux_raft::machine::credential_key::KeyPhase;
+use mux_raft::machine::definition::DefinitionCommand::SetCredentialKey;
 use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,11 +14,36 @@ use tower::ServiceExt as _;
 
 const KEY: u64 = 7;
 const SETTLE: &str = "/invoicesrpc.Invoices/SettleInvoice";
-const STATELESS: &str = "/lnmux.Service/AddInvoice";
+const STATELESS: &str = "/mux.v1.InvoiceService/AddInvoice";
+const REMOVE_MEMBER: &str = "/mux.v1.ClusterService/RemoveMember";
 
-/// A follower that needs `lag` to apply the revocation of [`KEY`] once it reaches the leader.
+/// RPCs that change nothing through the leader, at least with some arguments and for the admin token.
+const NO_WRITES: [&str; 11] = [
+    STATELESS,
+    "/mux.v1.ClusterService/GetStatus",
+    "/mux.v1.ClusterService/SaveBackup",
+    "/mux.v1.ClusterService/FoundCluster",
+    "/mux.v1.ClusterService/Drain",
+    "/mux.v1.ConsoleService/ListWebhookFailures",
+    "/mux.v1.InvoiceService/SubscribeEvents",
+    "/lnrpc.Lightning/SubscribeChannelEvents",
+    "/lnrpc.Lightning/SignMessage",
+    "/lnrpc.Lightning/LookupInvoice",
+    "/routerrpc.Router/SendPaymentV2",
+];
+
+const ADMIN_TOKEN: RevocableKey = RevocableKey {
+    id: None,
+    application: None,
+    credential_key: 0,
+    is_revocable: false,
+    style: ErrorStyle::Own,
+};
+
+/// A follower that needs `lag` to apply the command that it has missed, once it reaches the leader.
 struct Follower {
     local: LocalConsensus,
+    missed: Command,
     lag: Duration,
     read_index: AtomicU64,
 }
@@ -26,7 +53,7 @@ impl Consensus for Follower {
     async fn read_barrier(&self) -> Result<u64, ProposeError> {
         self.read_index.store(self.local.read_barrier().await? + 1, Ordering::Relaxed);
         sleep(self.lag).await;
-        Ok(self.local.commit(Command::SetRootKey { id: KEY, revoked: true }, None).at.index)
+        Ok(self.local.commit(self.missed.clone(), None).at.index)
     }
     fn last_read_index(&self) -> u64 {
         self.read_index.load(Ordering::Relaxed)
@@ -52,31 +79,52 @@ impl Consensus for Follower {
     fn leave(&self) {}
 }
 
-fn replica(weather: SimulatedOutcome, lag_ms: u64) -> axum::Router {
-    let local = LocalConsensus::new(1, 0);
-    local.set_weather(weather);
-    let follower = Follower { local, lag: Duration::from_millis(lag_ms), read_index: AtomicU64::new(0) };
-    let revocations = Arc::new(Revocations::new(Arc::new(follower)));
+impl Follower {
+    fn new(missed: Command, lag_ms: u64) -> Arc<Self> {
+        let (local, lag) = (LocalConsensus::new(1, 0), Duration::from_millis(lag_ms));
+        local.commit(Command::raise_feature_level(), None);
+        Arc::new(Self { local, missed, lag, read_index: AtomicU64::new(0) })
+    }
+
+    fn after_rotation(lag_ms: u64) -> Arc<Self> {
+        Self::new(
+            SetCredentialKey(KeyPhase { number: 1, fingerprint: [1; 16], overlaps: false }).into(),
+            lag_ms,
+        )
+    }
+}
+
+fn api(follower: Arc<Follower>) -> axum::Router {
+    let revocations = Arc::new(Revocations::new(follower));
     axum::Router::new()
         .fallback(async || ())
         .layer(axum::middleware::from_fn_with_state(revocations, check_revocation))
 }
 
+/// Returns the API of a follower that has missed the revocation of [`KEY`].
+fn replica(weather: SimulatedOutcome, lag_ms: u64) -> axum::Router {
+    let follower = Follower::new(Command::SetRootKey { id: KEY, revoked: true }, lag_ms);
+    follower.local.set_weather(weather);
+    api(follower)
+}
+
 fn root_key(id: u64) -> RevocableKey {
-    RevocableKey {
-        id: Some(id),
-        application: None,
-        credential_key: 0,
-        needs_barrier: true,
-        style: ErrorStyle::Own,
-    }
+    RevocableKey { id: Some(id), is_revocable: true, ..ADMIN_TOKEN }
 }
 
 async fn call(replica: &axum::Router, path: &str, id: u64) -> Code {
+    call_with(replica, path, root_key(id)).await
+}
+
+async fn call_with(replica: &axum::Router, path: &str, key: RevocableKey) -> Code {
+    status(replica, path, key).await.code()
+}
+
+async fn status(replica: &axum::Router, path: &str, key: RevocableKey) -> Status {
     let request = http::Request::post(path).header("grpc-timeout", "5S");
-    let request = request.extension(root_key(id)).body(Body::empty()).unwrap();
+    let request = request.extension(key).body(Body::empty()).unwrap();
     let response = replica.clone().oneshot(request).await.unwrap();
-    Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code())
+    Status::from_header_map(response.headers()).unwrap_or_else(|| Status::ok(""))
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,6 +135,59 @@ async fn a_replica_that_is_behind_does_not_accept_a_revoked_macaroon() {
             sleep(STARTUP).await;
             assert_eq!(call(&replica, path, KEY).await, code, "{path}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_missed_a_rotation_writes_nothing_for_the_old_admin_token() {
+    for (lag_ms, code) in [(1_000, Code::Unauthenticated), (60_000, Code::Unavailable)] {
+        for path in [SETTLE, REMOVE_MEMBER, "/lnrpc.Lightning/BakeMacaroon"] {
+            let replica = api(Follower::after_rotation(lag_ms));
+            assert_eq!(call_with(&replica, path, ADMIN_TOKEN).await, code, "{path}");
+        }
+        let revocations = Revocations::new(Follower::after_rotation(lag_ms));
+        assert!(revocations.admit_write(ADMIN_TOKEN, Duration::from_secs(5)).await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_learns_of_a_rotation_during_a_call_withholds_the_response() {
+    for path in NO_WRITES {
+        let follower = Follower::after_rotation(0);
+        let revocations = Arc::new(Revocations::new(follower.clone()));
+        let catch_up = move || {
+            follower.local.commit(follower.missed.clone(), None);
+            std::future::ready(())
+        };
+        let replica = axum::Router::new()
+            .fallback(catch_up)
+            .layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
+        assert_eq!(call_with(&replica, path, ADMIN_TOKEN).await, Code::Unauthenticated, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_admin_token_waits_for_one_barrier_per_rotation_lease() {
+    let replica = replica(SimulatedOutcome::Fair, 100);
+    for (pause, waits) in [(Duration::ZERO, true), (ROTATION_LEASE / 2, false), (ROTATION_LEASE / 2, true)] {
+        sleep(pause).await;
+        let started = Instant::now();
+        assert_eq!(call_with(&replica, SETTLE, ADMIN_TOKEN).await, Code::Ok);
+        assert_eq!(!started.elapsed().is_zero(), waits);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_writes_of_the_admin_token_wait_on_a_replica_that_is_behind_or_has_no_quorum() {
+    let late = "timed out confirming with a quorum that this replica is up to date";
+    for (weather, why) in [(SimulatedOutcome::Fair, late), (SimulatedOutcome::NoQuorum, "no quorum")] {
+        let (replica, started) = (replica(weather, 60_000), Instant::now());
+        for path in NO_WRITES {
+            assert_eq!(call_with(&replica, path, ADMIN_TOKEN).await, Code::Ok, "{path}");
+        }
+        assert_eq!(started.elapsed(), Duration::ZERO);
+        let refusal = status(&replica, SETTLE, ADMIN_TOKEN).await;
+        assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, why));
     }
 }
 
