@@ -2,13 +2,16 @@ use super::client_identity::ClientIdentity;
 use super::config::{CertificateSource, EndpointConfig};
 use super::tls::{PinnedCertificates, TlsError};
 use parking_lot::Mutex;
-use rustls::ClientConfig;
+use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, SignatureScheme};
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use x509_parser::prelude::FromDer as _;
+use x509_parser::x509::X509Name;
 
 /// A TLS connector for one endpoint with a pinned certificate, usually an LND.
 ///
@@ -82,6 +85,21 @@ impl EndpointTls {
     /// Resolves the host name, opens a TCP connection and performs the TLS handshake.
     pub async fn handshake(&self) -> io::Result<TlsStream<TcpStream>> {
         let config = self.config().await.map_err(io::Error::other)?;
+        self.connect(config).await
+    }
+
+    /// Returns the common names of the CAs from which an endpoint accepts client certificates. It lists them in a full
+    /// handshake, unless it requires no certificate.
+    #[doc(hidden)]
+    pub async fn client_ca_names(endpoint: EndpointConfig) -> io::Result<Vec<String>> {
+        let (tls, listed) = (Self::new(endpoint), Arc::new(ListedCas::default()));
+        let mut config = Arc::unwrap_or_clone(tls.config().await.map_err(io::Error::other)?);
+        config.client_auth_cert_resolver = listed.clone();
+        tls.connect(Arc::new(config)).await?;
+        Ok(std::mem::take(&mut *listed.0.lock()))
+    }
+
+    async fn connect(&self, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
         let address = self.address();
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
@@ -92,12 +110,34 @@ impl EndpointTls {
     }
 }
 
+/// Records the CAs that a server lists, and presents no certificate.
+#[derive(Debug, Default)]
+struct ListedCas(Mutex<Vec<String>>);
+
+impl ResolvesClientCert for ListedCas {
+    fn resolve(&self, subjects: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        *self.0.lock() = subjects.iter().copied().filter_map(common_name).collect();
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+fn common_name(subject: &[u8]) -> Option<String> {
+    let (_, subject) = X509Name::from_der(subject).ok()?;
+    subject.iter_common_name().find_map(|name| name.as_str().ok()).map(str::to_owned)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mux_raft_io::{ConnectionLimiter, ServerTls, tls_incoming};
     use rustls::HandshakeKind;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::pki_types::pem::PemObject as _;
+    use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
@@ -135,6 +175,27 @@ mod tests {
         let mut stream = tls.handshake().await?;
         stream.read_exact(&mut [0]).await?;
         Ok(stream.get_ref().1.handshake_kind().unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_listener_names_the_client_cas_that_it_has_loaded() {
+        const SOON: Duration = Duration::from_secs(20);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let named = |name: &str| {
+            let mut params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            params.self_signed(&key).unwrap().pem()
+        };
+        let (cert, key_pem) = (named("proxy"), key.serialize_pem());
+        let tls = ServerTls::new(cert.as_bytes(), key_pem.as_bytes(), None).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let _incoming = tls_incoming(listener, tls.clone(), ConnectionLimiter::new("test", 8, SOON), SOON);
+        let endpoint = EndpointConfig { address, tls_cert: CertificateSource::Log(cert.clone()) };
+        assert!(EndpointTls::client_ca_names(endpoint.clone()).await.unwrap().is_empty());
+        let cas = named("old") + &named("new");
+        tls.replace(cert.as_bytes(), key_pem.as_bytes(), Some(cas.as_bytes())).unwrap();
+        assert_eq!(EndpointTls::client_ca_names(endpoint).await.unwrap(), ["old", "new"]);
     }
 
     #[tokio::test]

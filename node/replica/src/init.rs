@@ -31,7 +31,7 @@ pub use recovery_file::{RECOVERY_FILE, RecoveryFile};
 #[doc(hidden)]
 pub use renewal::{
     ApiIssuer, CertificateConnection, Renewal, RenewalMode, RenewedReplica, api_addresses,
-    deliver_credential_keys, renew_certificates, require_replaced_keys,
+    deliver_credential_keys, renew_certificates, require_replaced_keys, require_retired_raft_keys,
 };
 #[doc(hidden)]
 pub use restored_files::{RestoredChanges, RestoredFiles};

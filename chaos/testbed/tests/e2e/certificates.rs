@@ -81,6 +81,7 @@ async fn one_command_renews_five_replicas_under_payments_and_locks_no_client_out
 #[ignore = "restarts replicas and a proxy"]
 async fn replaced_keys_are_refused_while_proxies_and_clients_keep_working() {
     let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    world.cluster.wait_newest_level(SOON).await.unwrap();
     let (operator, old) = (elsewhere(&world, "operator"), elsewhere(&world, "old"));
     let config = world.cluster.lnds[ALICE].proxy.as_ref().unwrap().config.clone();
     let guarded = format!("[lnd]\nclient_ca = {:?}\n", old.join("ca.pem"));
@@ -127,10 +128,23 @@ async fn replaced_keys_are_refused_while_proxies_and_clients_keep_working() {
     assert_eq!(renew(&world, &operator, &["--clients-updated"]).await, ["renewed"; 3]);
     assert_eq!((serving(&world, &updated).await, serving(&world, &old).await), (3, 0));
     world.cli(1, &["status"]).await;
-    for replica in &mut world.cluster.replicas {
-        replica.client = ReplicaClient::new(replica.grpc, &operator).unwrap();
-    }
+    use_files(&mut world, &operator);
+
+    world.step("a rotation ends only when the proxy has the new CA");
+    keys(&world, &operator, &["rotate"], 0, "are still valid").await;
+    keys(&world, &operator, &["finish"], 1, "still accepts the old Raft keys").await;
+    fs::copy(operator.join("ca.pem"), old.join("ca.pem")).unwrap();
+    restart_proxy(&mut world).await;
+    keys(&world, &operator, &["finish"], 0, "are refused").await;
+    use_files(&mut world, &operator);
     world.check_ledger().await;
+}
+
+/// Gives the test's clients the `api.pem` and the admin token in `dir`.
+fn use_files(world: &mut TestCluster, dir: &Path) {
+    for replica in &mut world.cluster.replicas {
+        replica.client = ReplicaClient::new(replica.grpc, dir).unwrap();
+    }
 }
 
 /// Runs `muxcli keys` through the first replica, and checks its exit code and a part of its output.
@@ -185,9 +199,7 @@ async fn a_replica_that_misses_a_key_rotation_accepts_no_macaroon_but_settles_un
 
     world.step("one command gives it the key, which outlasts a restart");
     keys(&world, &operator, &["deliver"], 0, "Replica 3 has the key").await;
-    for replica in &mut world.cluster.replicas {
-        replica.client = ReplicaClient::new(replica.grpc, &operator).unwrap();
-    }
+    use_files(&mut world, &operator);
     world.cluster.replicas[2].process.terminate(SOON).await.unwrap();
     world.cluster.restart_replica(2).unwrap();
     world.cluster.wait_ready(SOON).await.unwrap();

@@ -3,18 +3,21 @@
 use super::RpcResult;
 use super::context::Context;
 use super::error::ApiError;
+use futures::future::join_all;
 use mux_proto::mux::raft::v1::RelayResponse;
 use mux_proto::mux::raft::v1::relay_request::Call;
 use mux_proto::mux::v1::certificate_service_server::CertificateService;
 use mux_proto::mux::v1::{
-    CertificateReport, GetCertificatesRequest, GetCertificatesResponse, InstallCertificatesRequest,
-    InstallCertificatesResponse,
+    CertificateReport, EndpointClientCas, GetCertificatesRequest, GetCertificatesResponse,
+    InstallCertificatesRequest, InstallCertificatesResponse,
 };
 use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::consensus::RelayHandler as _;
 use mux_raft::types::ReplicaId;
+use muxd_front_node::EndpointTls;
 use muxd_replica::audit;
 use muxd_replica::certificates::CertificateInstaller;
+use muxd_replica::link::Links;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -23,6 +26,9 @@ use tonic::{Code, Request, Response, Status};
 
 /// The time for another replica's response.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time for a handshake with a front node, which must fit into [`RELAY_TIMEOUT`].
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The implementation of `mux.v1.CertificateService`.
 pub(crate) struct CertificateApi(pub(crate) Arc<Context>);
@@ -73,18 +79,36 @@ pub(super) async fn report(
     context: &Context,
     request: GetCertificatesRequest,
 ) -> Result<GetCertificatesResponse, ApiError> {
+    let endpoints = if request.check_endpoints { check_endpoints(context).await } else { Vec::new() };
     let status = context.consensus.status().borrow().clone();
     let report = CertificateReport {
         replica_id: status.id,
         members: context
             .read_cluster(|state| status.members.keys().map(|id| (*id, state.seat_of(*id))).collect()),
         nonce: request.nonce,
+        endpoints,
         // TLS checks dates against the system's clock.
         now_ms: SystemClock::new().wall_ms(),
         ..Default::default()
     };
     let installer = installer(context)?;
     result_of(spawn_blocking(move || installer.report(report))).await
+}
+
+async fn check_endpoints(context: &Context) -> Vec<EndpointClientCas> {
+    let mut checks = Vec::new();
+    for node in context.running_links.get().map(Links::front_nodes).unwrap_or_default() {
+        for config in node.endpoints {
+            let endpoint = format!("{} ({})", node.alias, config.address);
+            checks.push(Box::pin(async move {
+                match timeout(HANDSHAKE_TIMEOUT, EndpointTls::client_ca_names(config)).await {
+                    Ok(Ok(names)) => EndpointClientCas { endpoint, is_reached: true, names },
+                    Ok(Err(_)) | Err(_) => EndpointClientCas { endpoint, ..Default::default() },
+                }
+            }));
+        }
+    }
+    join_all(checks).await
 }
 
 /// Carries out an order on this replica, even if the caller disconnects.

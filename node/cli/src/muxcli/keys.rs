@@ -10,7 +10,9 @@ use mux_proto::mux::v1::{CredentialKeyStatus, GetCredentialKeyRequest, SetCreden
 use mux_raft::machine::credential_key::KeyPhase;
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::credentials::KEY_FILE;
-use muxd_replica::init::{KeyDirectory, deliver_credential_keys, require_replaced_keys};
+use muxd_replica::init::{
+    KeyDirectory, deliver_credential_keys, require_replaced_keys, require_retired_raft_keys,
+};
 use serde_json::json as value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,7 +41,8 @@ pub enum KeysCommand {
         /// The cluster directory.
         #[command(flatten)]
         directory: DirectoryArgs,
-        /// Finish even if a member is down or lacks the key. It may accept old credentials until it has caught up.
+        /// Finish even if a member is down or lacks the key, or a proxy still accepts the old Raft keys. Such a member
+        /// may serve reads to old credentials until it has caught up.
         #[arg(long)]
         force: bool,
     },
@@ -90,6 +93,8 @@ pub(super) async fn run(
     // Until the rotation has begun, some replicas know only the previous key.
     let known = directory.previous_keys().filter(|_| !has_begun).unwrap_or_else(|| directory.keys());
     let mut problems = deliver(dir, with_keys(&replicas, &known)?).await;
+    let warning =
+        if finishes { check_raft_keys(dir, with_keys(&replicas, &known)?, force).await? } else { None };
     let (fingerprint, overlaps) = (fingerprint.to_vec().into(), overlaps && !finishes);
     let request = SetCredentialKeyRequest { number, fingerprint, overlaps, force };
     let status = match ask(&with_keys(&replicas, &directory.keys())?, Some(&request)).await {
@@ -112,7 +117,8 @@ pub(super) async fn run(
         // This takes the previous key off the replicas' disks. The Raft log has already retired it.
         problems.extend(deliver(dir, with_keys(&replicas, &directory.keys())?).await);
     }
-    output::print(&format_status(&status, dir, directory.update_recovery_file(), as_json))?;
+    let steps = warning.into_iter().chain(directory.update_recovery_file()).collect();
+    output::print(&format_status(&status, dir, steps, as_json))?;
     match status.replicas.iter().filter(|replica| !replica.error.is_empty()).count() {
         0 => Ok(()),
         count => {
@@ -122,6 +128,15 @@ pub(super) async fn run(
             );
             Err(lacking(&why, dir, &problems))
         }
+    }
+}
+
+/// Refuses to finish while replaced Raft keys are still accepted. Returns a warning for the operator.
+async fn check_raft_keys(dir: &Path, replicas: Vec<Client>, force: bool) -> Result<Option<String>, Failure> {
+    match Box::pin(require_retired_raft_keys(dir, &boxed(replicas))).await {
+        Ok(warning) => Ok(warning),
+        Err(why) if force => Ok(Some(format!("WARNING: {why:#}."))),
+        Err(why) => Err(Failure::Refused(format!("{why:#}. Then repeat the command, or pass --force"))),
     }
 }
 
@@ -202,7 +217,7 @@ fn lacking(why: &str, dir: &Path, problems: &[String]) -> Failure {
     ))
 }
 
-fn format_status(status: &CredentialKeyStatus, dir: &Path, recovery: Vec<String>, as_json: bool) -> String {
+fn format_status(status: &CredentialKeyStatus, dir: &Path, mut steps: Vec<String>, as_json: bool) -> String {
     let previous = if status.overlaps { "are still valid" } else { "are refused" };
     let mut page =
         format!("Credential key {} is in force. The previous key's credentials {previous}.\n", status.number);
@@ -219,7 +234,6 @@ fn format_status(status: &CredentialKeyStatus, dir: &Path, recovery: Vec<String>
             (error, _) => format!("Replica {id} FAILED: {error}\n"),
         };
     }
-    let mut steps = recovery;
     steps.push(
         "On Kubernetes, replace the Secret now with the output of `muxd kubernetes-secret`.".to_owned(),
     );

@@ -13,12 +13,14 @@ mod directory;
 mod members;
 
 use super::recovery_file::{RecoveryFile, configs_in};
-use crate::certificates::Certificate;
+use crate::certificates::{Certificate, PREDECESSORS_MAX};
 use crate::config::Config;
 use anyhow::ensure;
 use directory::{ClusterDirectory, Step};
 use members::Members;
-use mux_proto::mux::v1::{GetCertificatesRequest, GetCertificatesResponse, InstallCertificatesRequest};
+use mux_proto::mux::v1::{
+    EndpointClientCas, GetCertificatesRequest, GetCertificatesResponse, InstallCertificatesRequest,
+};
 use mux_raft::types::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -109,6 +111,7 @@ pub async fn renew_certificates(
     if mode != RenewalMode::Extend || directory.is_replacing() {
         members.require_agreement()?;
     }
+    let mut unchecked = None;
     if mode == RenewalMode::ReplaceKeys && !directory.is_replacing() {
         let failures = members.failures();
         ensure!(
@@ -117,6 +120,13 @@ pub async fn renew_certificates(
              these members ({})",
             failures.join("; ")
         );
+        // The next CA is no longer linked to this one.
+        let oldest = directory.old_raft_ca_names().get(PREDECESSORS_MAX - 1).copied();
+        if let Some(oldest) = oldest {
+            let refusal = "another replacement could lock the replicas out, so nothing was changed";
+            let endpoints = members.endpoints(&directory).await?;
+            unchecked = check_proxies(dir, &[oldest], &endpoints).map_err(|why| why.context(refusal))?;
+        }
         directory.replace_cas()?;
     }
     directory.prepare_api_ca(mode, &members.api_certificates())?;
@@ -137,13 +147,14 @@ pub async fn renew_certificates(
             directory.retire_old_ca()?;
             format!(
                 "The replicas now refuse the old Raft keys, and the old CA's client certificates. A proxy with \
-                 lnd.client_ca or cln.client_ca accepts them until you replace that file with {} and restart the proxy.",
+                 lnd.client_ca or cln.client_ca accepts them until you replace that file with {} and reload the proxy.",
                 dir.join("ca.pem").display()
             )
         } else {
             "The old Raft keys are still accepted: repeat the command when every member responds.".to_owned()
         });
     }
+    next_steps.extend(unchecked);
     next_steps.extend(remaining_steps(&directory, &members));
     Ok(Renewal { replicas: members.results(&directory), next_steps })
 }
@@ -165,6 +176,63 @@ pub fn require_replaced_keys(dir: &Path) -> anyhow::Result<()> {
          --clients-updated` while every member responds"
     );
     Ok(())
+}
+
+/// Checks that neither the replicas nor the proxies accept Raft keys that `dir` has replaced. Returns a warning if not all
+/// proxies could be checked.
+///
+/// # Errors
+/// One of them does.
+pub async fn require_retired_raft_keys(
+    dir: &Path,
+    connections: &[Box<dyn CertificateConnection>],
+) -> anyhow::Result<Option<String>> {
+    // The operator's own CA is unknown here.
+    if !dir.join("ca.key").exists() {
+        return Ok(None);
+    }
+    let directory = ClusterDirectory::open(dir)?;
+    if !directory.has_replaced_keys() {
+        return Ok(None);
+    }
+    ensure!(
+        !directory.is_replacing(),
+        "the replicas still accept the old Raft keys: run `muxcli certificates renew` while every member responds"
+    );
+    let endpoints = match Members::discover(connections, &directory).await {
+        Ok(members) => members.endpoints(&directory).await,
+        Err(why) => Err(why),
+    };
+    match endpoints {
+        Ok(endpoints) => check_proxies(dir, &directory.old_raft_ca_names(), &endpoints),
+        Err(why) => {
+            Ok(Some(format!("A proxy with client_ca may still accept the old Raft keys, because {why:#}.")))
+        }
+    }
+}
+
+/// Fails if an endpoint trusts one of `old_cas`. Returns a warning about the endpoints that no member has reached.
+fn check_proxies(
+    dir: &Path,
+    old_cas: &[&str],
+    found: &[EndpointClientCas],
+) -> anyhow::Result<Option<String>> {
+    let (mut outdated, mut unreached) = (BTreeSet::new(), BTreeSet::new());
+    for one in found {
+        if one.names.iter().any(|name| old_cas.contains(&name.as_str())) {
+            outdated.insert(one.endpoint.as_str());
+        } else if !found.iter().any(|other| other.is_reached && other.endpoint == one.endpoint) {
+            unreached.insert(one.endpoint.as_str());
+        }
+    }
+    let [outdated, unreached] = [outdated, unreached].map(|all| Vec::from_iter(all).join(", "));
+    let remedy = format!(
+        "the old CA in lnd.client_ca or cln.client_ca with {}, and reload the proxy",
+        dir.join("ca.pem").display()
+    );
+    ensure!(outdated.is_empty(), "the proxy at {outdated} still accepts the old Raft keys: replace {remedy}");
+    let warning = format!("No replica reaches {unreached}. If a proxy listens there, replace {remedy}.");
+    Ok((!unreached.is_empty()).then_some(warning))
 }
 
 /// Has every member store the credential keys in `dir`, and returns why some have not.

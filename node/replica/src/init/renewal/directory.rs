@@ -105,6 +105,11 @@ impl ClusterDirectory {
         Certificate::all_in(pem.as_bytes()).iter().any(|ca| self.raft_ca.succeeds(ca))
     }
 
+    /// Returns the common names of the replaced Raft CAs that the current one is linked to, newest first.
+    pub(super) fn old_raft_ca_names(&self) -> Vec<&str> {
+        self.raft_ca.chain.iter().map(|cross| cross.issuer_name.as_str()).collect()
+    }
+
     pub(super) fn has_replaced_keys_within(&self, days: u32) -> bool {
         self.raft_ca.is_successor_within(days)
     }

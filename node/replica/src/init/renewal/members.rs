@@ -5,7 +5,7 @@ use super::{CertificateConnection, RenewedReplica};
 use crate::certificates::Certificate;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
-use mux_proto::mux::v1::GetCertificatesRequest;
+use mux_proto::mux::v1::{EndpointClientCas, GetCertificatesRequest};
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -134,8 +134,34 @@ impl<'a> Members<'a> {
         replica_id: ReplicaId,
         directory: &ClusterDirectory,
     ) -> anyhow::Result<VerifiedReport> {
-        let nonce = Bytes::copy_from_slice(&rand::random::<[u8; 16]>());
-        let request = GetCertificatesRequest { replica_id, nonce };
+        self.send(route, GetCertificatesRequest { replica_id, ..Default::default() }, directory).await
+    }
+
+    /// Returns what each member finds at the endpoints of the front nodes. Fails only if no member responds.
+    pub(super) async fn endpoints(
+        &self,
+        directory: &ClusterDirectory,
+    ) -> anyhow::Result<Vec<EndpointClientCas>> {
+        let mut reports = Vec::new();
+        for (replica_id, route, _) in self.reached() {
+            let request = GetCertificatesRequest { replica_id, check_endpoints: true, ..Default::default() };
+            reports.push(self.send(route, request, directory).await);
+        }
+        if reports.iter().all(Result::is_err)
+            && let Some(Err(why)) = reports.pop()
+        {
+            return Err(why);
+        }
+        Ok(reports.into_iter().flatten().flat_map(|report| report.message.endpoints).collect())
+    }
+
+    async fn send(
+        &self,
+        route: Route,
+        mut request: GetCertificatesRequest,
+        directory: &ClusterDirectory,
+    ) -> anyhow::Result<VerifiedReport> {
+        request.nonce = Bytes::copy_from_slice(&rand::random::<[u8; 16]>());
         let response = self.connections[route].get(request.clone()).await?;
         directory.verify(&request, &response)
     }

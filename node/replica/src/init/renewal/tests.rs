@@ -31,6 +31,8 @@ struct RunningReplica {
     /// Whether the replica's reports still arrive, but no order does.
     loses_orders: bool,
     clock_ahead_ms: u64,
+    /// What the replica finds at the front nodes.
+    endpoints: Vec<EndpointClientCas>,
 }
 
 impl RunningReplica {
@@ -57,7 +59,16 @@ impl RunningReplica {
             }),
         };
         let installer = CertificateInstaller::new(store, listeners);
-        Self { raft, api, installer, closings, members: IDS.to_vec(), loses_orders: false, clock_ahead_ms: 0 }
+        Self {
+            raft,
+            api,
+            installer,
+            closings,
+            members: IDS.to_vec(),
+            loses_orders: false,
+            clock_ahead_ms: 0,
+            endpoints: Vec::new(),
+        }
     }
 }
 
@@ -78,6 +89,7 @@ impl CertificateConnection for Connection {
             replica_id,
             members: replica.members.iter().map(|id| (*id, *id)).collect(),
             nonce: request.nonce,
+            endpoints: if request.check_endpoints { replica.endpoints.clone() } else { Vec::new() },
             now_ms: SystemClock::new().wall_ms() + replica.clock_ahead_ms,
             ..Default::default()
         })
@@ -335,6 +347,38 @@ async fn replaced_keys_are_refused_and_a_proxy_with_the_first_ca_accepts_the_new
 }
 
 #[tokio::test]
+async fn a_proxy_with_an_old_ca_stops_the_end_of_a_rotation_and_the_replacement_that_would_lock_it_out() {
+    let cluster = TestCluster::new();
+    let connections: [Box<dyn CertificateConnection>; 1] = [Box::new(cluster.connection.clone())];
+    let check = async || require_retired_raft_keys(&cluster.dir, &connections).await;
+    let find = |id: ReplicaId, is_reached: bool, ca: &[u8]| {
+        let names = Certificate::all_in(ca).into_iter().map(|ca| ca.name).collect();
+        let found = EndpointClientCas { endpoint: "alice".into(), is_reached, names };
+        cluster.replica(id, |replica| replica.endpoints = vec![found]);
+    };
+    let first_ca = cluster.file("ca.pem");
+    find(1, false, b"");
+    find(2, true, &first_ca);
+    assert_eq!(check().await.unwrap(), None);
+    for _ in 0..PREDECESSORS_MAX {
+        cluster.renew(ReplaceKeys).await;
+        assert!(check().await.unwrap_err().to_string().contains("the proxy at alice still accepts"));
+    }
+    assert!(cluster.refusal(ReplaceKeys).await.contains("could lock the replicas out"));
+    assert!(cluster.is_accepted_by(&first_ca));
+
+    find(2, false, b"");
+    assert!(check().await.unwrap().unwrap().contains("No replica reaches alice"));
+    find(2, true, &cluster.file("ca.pem"));
+    assert_eq!(check().await.unwrap(), None);
+    // A proxy that is one replacement behind cannot be locked out by the next.
+    cluster.renew(ReplaceKeys).await;
+    cluster.replica(3, |replica| replica.loses_orders = true);
+    cluster.renew(ReplaceKeys).await;
+    assert!(check().await.unwrap_err().to_string().contains("the replicas still accept"));
+}
+
+#[tokio::test]
 async fn a_replacement_also_replaces_an_api_ca_that_no_replica_uses_yet() {
     let cluster = TestCluster::self_signed();
     cluster.renew(Extend).await;
@@ -493,7 +537,7 @@ async fn a_replica_carries_out_only_a_fresh_order_of_its_raft_ca_for_its_own_key
     assert!(cluster.refusal(Extend).await.contains("another renewal"));
     let mut orders = Vec::new();
     for replica_id in [1, 2] {
-        let request = GetCertificatesRequest { replica_id, nonce: vec![7_u8].into() };
+        let request = GetCertificatesRequest { replica_id, nonce: vec![7_u8].into(), check_endpoints: false };
         let response = cluster.connection.get(request.clone()).await.unwrap();
         let report = directory.verify(&request, &response).unwrap();
         orders.push(directory.order(&report, Step::Renew { switches_api: false }).unwrap());
