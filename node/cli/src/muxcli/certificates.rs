@@ -37,6 +37,7 @@ pub struct RenewArgs {
     #[arg(long)]
     replace_keys: bool,
     /// Confirm that every client has the api.pem from the previous run, so that the API can change to the new CA.
+    /// That run also says what a client needs that pins a certificate, such as BTCPay Server.
     #[arg(long, conflicts_with = "replace_keys")]
     clients_updated: bool,
 }

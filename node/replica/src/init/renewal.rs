@@ -259,14 +259,17 @@ fn client_steps(directory: &ClusterDirectory, served: &[Certificate], has_switch
             "The API keeps its old certificate and key until its clients trust the new CA. Give {bundle} to every \
              client, and then run: muxcli certificates renew --dir {dir} --clients-updated"
         ));
+        let fingerprint = directory.api_ca_fingerprint();
         steps.push(if directory.has_replaced_keys() {
-            "That run creates new keys. It locks out a client that pins the certificate itself, as BTCPay Server does, \
-             until you give it api.pem again."
-                .to_owned()
+            format!(
+                "That run creates new keys. It locks out a client that pins the certificate itself or a fingerprint, as \
+                 BTCPay Server does. Right after it, give such a client api.pem again, or set certthumbprint={fingerprint}"
+            )
         } else {
-            "That run locks out a client that pins a fingerprint instead of the file. In BTCPay Server, first replace \
-             certthumbprint with certfilepath."
-                .to_owned()
+            format!(
+                "That run locks out a client that pins a fingerprint instead of the file. In BTCPay Server, first replace \
+                 certthumbprint with certfilepath, or right afterwards set certthumbprint={fingerprint}"
+            )
         });
     } else if has_switched {
         if directory.has_replaced_keys() {

@@ -20,6 +20,7 @@ use mux_raft::types::ReplicaId;
 use muxd_lightning::keys::OneTimeKey;
 use prost::Message as _;
 use rcgen::{KeyPair, PublicKeyData as _};
+use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -108,6 +109,11 @@ impl ClusterDirectory {
     /// Returns the common names of the replaced Raft CAs that the current one is linked to, newest first.
     pub(super) fn old_raft_ca_names(&self) -> Vec<&str> {
         self.raft_ca.chain.iter().map(|cross| cross.issuer_name.as_str()).collect()
+    }
+
+    /// Returns the SHA-256 fingerprint of the API CA, which is the last certificate of the API's chain.
+    pub(super) fn api_ca_fingerprint(&self) -> String {
+        self.api_ca.as_ref().map(|ca| hex::encode(Sha256::digest(ca.own.der()))).unwrap_or_default()
     }
 
     pub(super) fn has_replaced_keys_within(&self, days: u32) -> bool {

@@ -14,6 +14,7 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use sha2::{Digest as _, Sha256};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -315,10 +316,13 @@ async fn a_replacement_announces_the_lockout_and_certifies_no_old_api_key() {
     assert!(says(Extend, "replace certthumbprint with certfilepath").await);
     assert!(says(ReplaceKeys, "creates new keys. It locks out").await);
     assert!(says(Extend, "creates new keys. It locks out").await);
+    let last = leaf(&cluster.file(API_CA_CERT));
+    assert!(says(Extend, &format!("certthumbprint={}", hex::encode(Sha256::digest(last.der())))).await);
     assert!(says(ClientsUpdated, "as BTCPay Server does, needs").await);
     assert!(Certificate::all_in(&cluster.file("api.pem")).iter().all(|one| one.key_info != leaked));
     assert!(cluster.presents_certificates_of(&cluster.file("api.pem")));
     assert!(!says(Extend, "BTCPay Server").await);
+    assert_eq!(Certificate::all_in(&cluster.api(1)).last(), Some(&last), "BTCPay Server hashes this one");
 }
 
 #[tokio::test]
