@@ -75,7 +75,7 @@ pub(super) async fn run(
         && !directory.phase().overlaps
     {
         if !keep_tls_keys {
-            require_replaced_keys(dir).map_err(|why| {
+            require_replaced_keys(&directory).map_err(|why| {
                 Failure::Refused(format!(
                     "{why:#}. Nothing was changed. If no TLS key has leaked, or your own CA has replaced them, pass \
                      --keep-tls-keys"

@@ -24,6 +24,8 @@ pub struct KeyFile {
     secret: Secret,
     /// Absent after the overlap, and if the previous key is key 0.
     previous: Option<Secret>,
+    /// The fingerprint of the Raft CA when this key was generated. The next rotation needs another CA.
+    raft_ca: Option<String>,
 }
 
 impl KeyFile {
@@ -32,7 +34,23 @@ impl KeyFile {
         let mut secret: Secret = Zeroizing::new([0; 32]);
         rng.fill_bytes(secret.as_mut_slice());
         let number = former.map_or(0, |former| former.number).saturating_add(1);
-        Self { number, overlaps: true, secret, previous: former.map(|former| former.secret.clone()) }
+        let previous = former.map(|former| former.secret.clone());
+        Self {
+            number,
+            overlaps: true,
+            secret,
+            previous,
+            raft_ca: former.and_then(|former| former.raft_ca.clone()),
+        }
+    }
+
+    /// Records the Raft CA. If that is unknown, the one of the former key stays.
+    pub(crate) fn with_raft_ca(self, fingerprint: Option<String>) -> Self {
+        Self { raft_ca: fingerprint.or(self.raft_ca), ..self }
+    }
+
+    pub(crate) fn raft_ca(&self) -> Option<&str> {
+        self.raft_ca.as_deref()
     }
 
     /// Returns the file for the time after the overlap.
@@ -90,6 +108,7 @@ impl KeyFile {
                 overlaps: table.get("overlaps")?.as_bool()?,
                 secret: secret("secret")?,
                 previous: secret("previous"),
+                raft_ca: table.get("raft_ca").and_then(toml::Value::as_str).map(str::to_owned),
             };
             (file.number > 0 && table.get("checksum")?.as_str()? == file.checksum(seed)).then_some(file)
         };
@@ -112,6 +131,7 @@ impl KeyFile {
         for (name, secret) in [("secret", Some(&self.secret)), ("previous", self.previous.as_ref())] {
             text.extend(secret.map(|secret| format!("{name} = \"{}\"\n", hex::encode(secret.as_slice()))));
         }
+        text.extend(self.raft_ca.as_ref().map(|fingerprint| format!("raft_ca = \"{fingerprint}\"\n")));
         text
     }
 

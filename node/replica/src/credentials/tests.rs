@@ -59,11 +59,12 @@ fn a_replica_without_the_logged_key_has_no_valid_key() {
 
 #[test]
 fn a_cut_edited_or_foreign_key_file_is_refused_without_quoting_it() {
-    let file = after(Some(&after(None)));
+    let file = after(Some(&after(None).with_raft_ca(Some("ab".into())))).with_raft_ca(None);
     let text = file.to_text(&seed(1)).to_string();
     let parse = |text: &str, byte| KeyFile::parse(text.as_bytes(), &seed(byte));
     let parsed = parse(&text.replace('\n', "\r\n"), 1).unwrap();
     assert_eq!(*parsed.to_text(&seed(1)), text);
+    assert_eq!(parsed.finished().raft_ca(), Some("ab"));
     assert_eq!(format!("{parsed:?}"), "KeyFile(2)");
     assert!(parse(&text, 2).is_err() && parse(&text.replace("true", "false"), 1).is_err());
     for end in 0..text.len() - 1 {

@@ -3,7 +3,9 @@
 //! A new key is in this directory and in its recovery file before any replica gets it, so a repeated command continues
 //! with the same key.
 
+use super::add_replica::read;
 use super::contents::client_files;
+use super::pki::CertificateAuthority;
 use super::recovery_file::{RecoveryFile, configs_in};
 use crate::certificates::{SECRET_MODE, replace_bytes, replace_file};
 use crate::credentials::{KEY_FILE, KeyFile};
@@ -11,12 +13,13 @@ use anyhow::{Context as _, ensure};
 use mux_raft::machine::credential_key::KeyPhase;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use rand::TryRngCore as _;
+use sha2::{Digest as _, Sha256};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 /// A cluster directory with its credential keys. It is locked against a second rotation. Everything here blocks.
 pub struct KeyDirectory {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     seed: ClusterKeys,
     file: Option<KeyFile>,
     _lock: File,
@@ -70,7 +73,20 @@ impl KeyDirectory {
     /// Generates the next key.
     pub fn add_key(&mut self) -> anyhow::Result<()> {
         let next = KeyFile::after(self.file.as_ref(), &mut rand::rngs::OsRng.unwrap_err());
-        self.save(next)
+        self.save(next.with_raft_ca(self.raft_ca()))
+    }
+
+    /// Returns whether the latest rotation began under the current Raft CA.
+    pub(super) fn has_rotated_since_replacement(&self) -> bool {
+        self.raft_ca()
+            .is_some_and(|current| self.file.as_ref().and_then(KeyFile::raft_ca) == Some(current.as_str()))
+    }
+
+    /// Returns the fingerprint of the Raft CA, if the directory has its key.
+    fn raft_ca(&self) -> Option<String> {
+        let [cert, key] = ["ca.pem", "ca.key"].map(|name| read(&self.path.join(name)).ok());
+        let ca = CertificateAuthority::load(&cert?, &key?).ok()?;
+        Some(hex::encode(Sha256::digest(ca.own.key_info.as_slice())))
     }
 
     fn save(&mut self, file: KeyFile) -> anyhow::Result<()> {

@@ -12,6 +12,7 @@
 mod directory;
 mod members;
 
+use super::key_directory::KeyDirectory;
 use super::recovery_file::{RecoveryFile, configs_in};
 use crate::certificates::{Certificate, PREDECESSORS_MAX};
 use crate::config::Config;
@@ -159,15 +160,21 @@ pub async fn renew_certificates(
     Ok(Renewal { replicas: members.results(&directory), next_steps })
 }
 
-/// Checks that all TLS keys were replaced recently, so that new credentials pass under no key that was copied before.
+/// Checks that all TLS keys were replaced recently, and after the previous rotation began, so that new credentials pass
+/// under no key that was copied before.
 ///
 /// # Errors
 /// They were not, or that cannot be determined.
-pub fn require_replaced_keys(dir: &Path) -> anyhow::Result<()> {
-    let directory = ClusterDirectory::open(dir)?;
+pub fn require_replaced_keys(keys: &KeyDirectory) -> anyhow::Result<()> {
+    let directory = ClusterDirectory::open(&keys.path)?;
     ensure!(
         directory.has_replaced_keys_within(REPLACED_DAYS_MAX) && !directory.is_replacing(),
         "the TLS keys have not been replaced in the last {REPLACED_DAYS_MAX} days: first run `muxcli certificates renew \
+         --replace-keys`"
+    );
+    ensure!(
+        !keys.has_rotated_since_replacement(),
+        "the TLS keys have not been replaced since the previous rotation: first run `muxcli certificates renew \
          --replace-keys`"
     );
     ensure!(

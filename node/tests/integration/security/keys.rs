@@ -72,13 +72,15 @@ fn each_rotation_replaces_all_credentials_and_keeps_applications_budgets_and_sig
     replica.copy("budget-admin.macaroon", "budget-0");
 
     replica.run("muxcli keys finish").is(1, "no rotation has begun");
-    for flag in ["--replace-keys", "--clients-updated"] {
-        replica.run("muxcli keys rotate").is(1, flag);
-        assert!(!replica.path("credential-keys").exists());
-        replica.run(&format!("muxcli certificates renew {flag}")).is(0, "recovery.toml");
+    for number in [1, 2] {
+        let stored = fs::read(replica.path("credential-keys")).ok();
+        for flag in ["--replace-keys", "--clients-updated"] {
+            replica.run("muxcli keys rotate").is(1, flag);
+            assert!(fs::read(replica.path("credential-keys")).ok() == stored, "a refusal changed the keys");
+            replica.run(&format!("muxcli certificates renew {flag}")).is(0, "recovery.toml");
+        }
+        rotate(&replica, number);
     }
-    rotate(&replica, 1);
-    rotate(&replica, 2);
 
     let file: toml::Table = fs::read_to_string(replica.path("credential-keys")).unwrap().parse().unwrap();
     let secret = file["secret"].as_str().unwrap();

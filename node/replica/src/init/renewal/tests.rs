@@ -494,10 +494,11 @@ async fn a_replacement_updates_the_recovery_file_and_takes_the_old_ca_out_of_the
 #[tokio::test]
 async fn credential_keys_follow_the_tls_keys_and_reach_every_member_and_every_later_copy_of_the_files() {
     use crate::credentials::KEY_FILE;
-    use crate::init::{KeyDirectory, SecretName, secret_of, secret_of_recovery_file};
+    use crate::init::{SecretName, secret_of, secret_of_recovery_file};
     let cluster = TestCluster::new();
     let connections: [Box<dyn CertificateConnection>; 1] = [Box::new(cluster.connection.clone())];
-    let refusal = || require_replaced_keys(&cluster.dir).unwrap_err().to_string();
+    let mut keys = KeyDirectory::open(&cluster.dir).unwrap();
+    let refusal = || require_replaced_keys(&keys).unwrap_err().to_string();
     assert!(refusal().contains("--replace-keys"));
     cluster.renew(ReplaceKeys).await;
     cluster.stop(3);
@@ -505,9 +506,11 @@ async fn credential_keys_follow_the_tls_keys_and_reach_every_member_and_every_la
     assert!(refusal().contains("--clients-updated"), "replica 3 has the old API key");
     cluster.start(3);
     cluster.renew(ClientsUpdated).await;
-    require_replaced_keys(&cluster.dir).unwrap();
+    require_replaced_keys(&keys).unwrap();
 
-    KeyDirectory::open(&cluster.dir).unwrap().add_key().unwrap();
+    keys.add_key().unwrap();
+    assert!(require_replaced_keys(&keys).unwrap_err().to_string().contains("since the previous rotation"));
+    drop(keys);
     let (content, raft) = (cluster.file(KEY_FILE), cluster.raft(1));
     let has_keys = |dir: PathBuf| fs::read(dir.join(KEY_FILE)).is_ok_and(|stored| stored == content);
     cluster.stop(3);
