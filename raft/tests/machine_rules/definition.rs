@@ -1,7 +1,9 @@
 //! The part of the cluster's definition that is in the Raft log.
 
 use super::*;
-use mux_raft::machine::definition::{DefinitionCommand, Join, JoinTerms, NETWORKS_MAX, PayingTerms, Signed};
+use mux_raft::machine::definition::{
+    DefinitionCommand, DefinitionRecords, Join, JoinTerms, NETWORKS_MAX, PayingTerms, Signed,
+};
 
 const POLICY: FrontNodePolicy = FrontNodePolicy { scid: 900, fee_base_msat: 1, fee_ppm: 2, cltv_delta: 80 };
 
@@ -163,4 +165,28 @@ fn a_rejected_definition_command_changes_nothing() {
         assert!(matches!(world.run(command.into()), Reply::Rejected(_)));
     }
     assert_eq!(world.state.definition(), State::default().definition());
+}
+
+/// The proxies store these digests, so the expected values must never change. They are the SHA-256 of the tagged fields.
+#[test]
+fn the_digest_of_the_records_is_fixed_and_ignores_fields_that_are_not_set() {
+    let mut records = DefinitionRecords { revision: 300, ..DefinitionRecords::default() };
+    // The bytes are 01 02 02 ac 02: one field, its tag, its length and its value.
+    assert_eq!(
+        hex::encode(records.digest()),
+        "037c6f932854f373d250c1e2d5b06cd42fd4b1b8827cdc7cdc7fcadb921b4960"
+    );
+
+    let paying = Some(PayingTerms { macaroon: Some("m".into()), is_on: true });
+    let value = JoinTerms { access: "a".into(), replaced_certificates: Some("c".into()), paying };
+    records.domain = "pay.example".into();
+    records.zones.insert(1, "z".into());
+    records.webhook_networks = Some(Signed { value: vec!["10.0.0.0/8".into()], mac: [1; 32] });
+    records.joins.insert(NodePubkey([2; 33]), Signed { value, mac: [3; 32] });
+    records.applied_files.insert("f".into());
+    records.checked_paths.insert(NodePubkey([4; 33]));
+    assert_eq!(
+        hex::encode(records.digest()),
+        "3ce4ee310f6ff55174c5dad450a511b8da926abb2ddfa2452c258ba7bd3daa0e"
+    );
 }

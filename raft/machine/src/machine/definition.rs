@@ -6,13 +6,14 @@
 use super::apply::ApplyEffects;
 use super::command::Command;
 use super::credential_key::KeyPhase;
+use super::extension::{DecodeError, TaggedFields, decode, encode, tagged_struct};
 use super::level;
 use super::links::unknown;
 use super::model::{FrontNodeAccess, FrontNodeMode, FrontNodePolicy};
 use super::reply::{Reply, invalid};
 use super::state::State;
 use crate::types::{NodePubkey, ReplicaId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,11 +53,12 @@ impl Subject<'_> {
     /// Returns the bytes to authenticate.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("serializing a record should not fail")
+        encode(self)
     }
 }
 
-/// What a join established beyond the node's [`FrontNodeAccess`].
+/// What a join established beyond the node's [`FrontNodeAccess`]. Stored MACs depend on the encoding, so add no field here or
+/// to [`PayingTerms`], but to [`DefinitionRecords`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTerms {
     /// A hash of the addresses, the certificates and the link's macaroon. The terms apply to no other.
@@ -76,23 +78,36 @@ pub struct PayingTerms {
     pub is_on: bool,
 }
 
-/// The stored records.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DefinitionRecords {
-    /// Increases with every change.
-    pub revision: u64,
-    /// The domain of the Lightning addresses, or empty.
-    pub domain: String,
-    /// The replicas' zones by member slot. An empty one was cleared.
-    pub zones: BTreeMap<ReplicaId, String>,
-    /// The networks that webhooks may reach in addition to public addresses.
-    pub webhook_networks: Option<Signed<Vec<String>>>,
-    /// The terms of the joined nodes. A removed node keeps those that only the budget admin may end.
-    pub joins: BTreeMap<NodePubkey, Signed<JoinTerms>>,
-    /// The fingerprints of the join files that were applied.
-    pub applied_files: BTreeSet<String>,
-    /// The nodes that an administrator gave an address or a macaroon's path at this level. Their links check that file.
-    pub checked_paths: BTreeSet<NodePubkey>,
+tagged_struct! {
+    /// The stored records. A field with its default value is not encoded, so a new one changes no [`Self::digest`].
+    pub struct DefinitionRecords {
+        /// Increases with every change.
+        2 => pub revision: u64,
+        /// The domain of the Lightning addresses, or empty.
+        4 => pub domain: String,
+        /// The replicas' zones by member slot. An empty one was cleared.
+        6 => pub zones: BTreeMap<ReplicaId, String>,
+        /// The networks that webhooks may reach in addition to public addresses.
+        8 => pub webhook_networks: Option<Signed<Vec<String>>>,
+        /// The terms of the joined nodes. A removed node keeps those that only the budget admin may end.
+        10 => pub joins: BTreeMap<NodePubkey, Signed<JoinTerms>>,
+        /// The fingerprints of the join files that were applied.
+        12 => pub applied_files: BTreeSet<String>,
+        /// The nodes that an administrator gave an address or a macaroon's path at this level. Their links check that file.
+        14 => pub checked_paths: BTreeSet<NodePubkey>,
+    }
+}
+
+impl Serialize for DefinitionRecords {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_fields().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for DefinitionRecords {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::from_fields(&TaggedFields::deserialize(deserializer)?).map_err(de::Error::custom)
+    }
 }
 
 /// A change to the [`DefinitionRecords`]. `replaces` is the MAC of the record that the proposer has read.
@@ -197,8 +212,7 @@ impl DefinitionRecords {
     /// version must compute the same.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
-        let encoded = postcard::to_stdvec(self).expect("serializing the records should not fail");
-        Sha256::digest(encoded).into()
+        Sha256::digest(encode(&self.to_fields())).into()
     }
 
     fn paying_terms(&self, node: &NodePubkey) -> Option<&PayingTerms> {

@@ -11,7 +11,7 @@ mod tagged_fields;
 mod tests;
 
 pub use tagged_fields::DecodeError;
-pub(super) use tagged_fields::TaggedFields;
+pub(super) use tagged_fields::{TaggedFields, decode, encode, tagged_struct};
 
 use super::archive::ArchiveRecord;
 use super::clock::Calendar;
@@ -26,7 +26,6 @@ use super::recovery::Lineage;
 use super::shares::Shares;
 use crate::types::ApplicationId;
 use serde::{Deserialize, Serialize};
-use tagged_fields::{decode, encode, tagged_struct};
 
 tagged_struct! {
     /// The data of a command that its frozen variant has no field for.

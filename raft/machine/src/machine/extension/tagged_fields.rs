@@ -28,14 +28,14 @@ impl TaggedFields {
         self.0.is_empty()
     }
 
-    pub(super) fn put<T: Serialize + Default + PartialEq>(&mut self, tag: u32, value: &T) {
+    pub(in crate::machine) fn put<T: Serialize + Default + PartialEq>(&mut self, tag: u32, value: &T) {
         if *value != T::default() {
             let at = self.0.partition_point(|(earlier, _)| *earlier < tag);
             self.0.insert(at, (tag, encode(value)));
         }
     }
 
-    pub(super) fn checked(&self) -> Result<&[(u32, Vec<u8>)], DecodeError> {
+    pub(in crate::machine) fn checked(&self) -> Result<&[(u32, Vec<u8>)], DecodeError> {
         if self.0.is_sorted_by(|earlier, later| earlier.0 < later.0) {
             Ok(self.0.as_slice())
         } else {
@@ -44,12 +44,12 @@ impl TaggedFields {
     }
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+pub(in crate::machine) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("serializing a record should not fail")
 }
 
 /// Decodes a value that fills `bytes`.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub(in crate::machine) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Invalid("unexpected trailing bytes")) }
 }
@@ -90,4 +90,4 @@ macro_rules! tagged_struct {
     };
 }
 
-pub(super) use tagged_struct;
+pub(in crate::machine) use tagged_struct;
