@@ -33,6 +33,9 @@ use std::sync::Arc;
 /// The remedy for a cluster in which no node may pay.
 pub const SET_UP_SENDING: &str = "run `muxd setup --sending` on a front node's machine, and then `muxcli front-node join` with the new join file";
 
+/// The cause and the remedy if [`LocalDefinition::excludes_payer`] holds.
+pub const PAYERS_ARE_LISTED: &str = "muxd.toml lists the paying nodes, which takes precedence: on every replica, add this node there, or give each listed one a join file with `initial = true`";
+
 /// The source of a replica's [`Effective`] definition.
 pub struct Definition {
     local: LocalDefinition,

@@ -131,7 +131,7 @@ pub const RPCS: &[Rpc] = &[
     budget_admin("/mux.v1.DefinitionService/JoinPayingNode"),
     budget_admin("/mux.v1.DefinitionService/SetSending"),
     budget_admin("/mux.v1.DefinitionService/AddFrontNodeAsBudgetAdmin"),
-    budget_admin("/mux.v1.DefinitionService/ReconcileSkippingNodes"),
+    budget_admin("/mux.v1.DefinitionService/ReconcileNamedPayers"),
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
     granted(Administration, "/mux.v1.ClusterService/SetFrontNodeMode", OPERATE)
         .post("/mux/v1/front-node/mode"),

@@ -27,9 +27,6 @@ const LISTED: Map = Map::new("listed");
 /// The highest start of a generation. It leaves as many numbers again below 2^53.
 const BASE_MAX: u64 = 1 << 52;
 
-/// How far the receipts can be ahead of a copy of the Raft log that was written until the cluster was lost.
-const COPY_LAG_MAX_MS: LogTimeMs = 60_000;
-
 /// The result of applying the journals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -133,8 +130,6 @@ impl RecoveredBooks {
         let Some(mut takeover) = self.takeover.take() else { return false };
         takeover.unread.extend(self.front_nodes.keys().filter(|node| !self.cursors.contains_key(node)));
         takeover.front_nodes.extend(self.front_nodes.keys().chain(self.cursors.keys()));
-        takeover.has_whole_log &= self.latest_ms.saturating_sub(self.backup.time_ms) <= COPY_LAG_MAX_MS
-            && self.front_nodes.keys().all(|node| state.front_node(node).is_some());
         let awaits_journal = !takeover.unread.is_empty();
         state.begin_lineage(takeover);
         awaits_journal

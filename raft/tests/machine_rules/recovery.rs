@@ -388,34 +388,14 @@ fn a_missing_receipt_and_a_front_node_that_is_newer_than_the_backup_are_gaps() {
 }
 
 #[test]
-fn a_node_whose_raft_log_is_missing_stays_a_possible_payer_even_if_it_is_unknown_or_removed() {
+fn a_node_that_a_journal_names_is_known_to_the_restore_but_one_that_is_added_later_is_not() {
     let mut old = raised(2);
-    let takeover = Some(Takeover { complete_payers: [node(1)].into(), ..Takeover::default() });
-    let mut restore = Restore { takeover, ..Restore::backup_of(&old) };
+    let mut restore = Restore { takeover: Some(Takeover::default()), ..Restore::backup_of(&old) };
     old.add_node(3);
     restore.records.push(JournalRecord::Cluster(old.state.cluster_record()));
     let mut new = restore.start_unconnected().0;
-    assert_eq!(new.run(Command::RemoveFrontNode { node: node(2), force: true }), Reply::Done);
     new.add_node(4);
-    assert!(new.state.incomplete_nodes().into_keys().eq([2, 3].map(node)));
     assert!(new.state.is_known_to_restore(&node(3)) && !new.state.is_known_to_restore(&node(4)));
-
-    new.state.begin_lineage(Takeover::default());
-    assert!(new.state.incomplete_nodes().contains_key(&node(2)), "a second restore forgets none");
-}
-
-#[test]
-fn one_whole_copy_of_the_raft_log_clears_the_other_nodes_unless_a_journal_shows_later_entries() {
-    for (later_ms, is_cleared) in [(1_000, true), (120_000, false)] {
-        let old = raised(2);
-        let takeover =
-            Takeover { complete_payers: [node(1)].into(), has_whole_log: true, ..Takeover::default() };
-        let mut restore = Restore { takeover: Some(takeover), now_ms: LATE_MS, ..Restore::backup_of(&old) };
-        let mut record = old.state.cluster_record();
-        record.origin.time_ms += later_ms;
-        restore.records.push(JournalRecord::Cluster(record));
-        assert_eq!(restore.start_unconnected().0.state.incomplete_nodes().is_empty(), is_cleared);
-    }
 }
 
 /// `MUX_WRITE_FIXTURES=1` writes the files, which must not change once level 12 is released.

@@ -233,6 +233,8 @@ async fn slow_a_restore_keeps_the_definition_and_asks_only_for_the_macaroon_that
     let (report, _) = world.start_from_file(&backup, &[]).await;
     assert!(report.contains("The Raft log confirms them"), "{report}");
     assert!(report.contains("join alice again") && !report.contains("GAP"), "{report}");
+    // The proxy cannot show that it was not cut off before another node got the right to pay.
+    assert!(report.contains("--payer NODE") && !report.contains("resumes by itself"), "{report}");
     let settings = world.json(0, &["settings"]).await;
     assert!(
         settings["lnurl_domain"] == "pay.example" && settings["webhooks_allow"][0] == "10.0.0.0/8",
@@ -262,17 +264,30 @@ async fn a_reconciliation_needs_every_node_that_may_have_been_set_up_for_sending
     world.cli(0, &["front-node", "join", &join_file(&world, ALICE, true)]).await;
     // A reconciliation that has all its nodes then fails at once, instead of waiting for the fence.
     world.cluster.lnds[ALICE].process.kill().await.unwrap();
-    let admin = world.cluster.budget_admin_macaroon().unwrap();
-    let command =
-        ["--macaroon", admin.to_str().unwrap(), "payment", "reconcile", "--former-replicas-stopped"];
+    let command = ["payment", "reconcile", "--former-replicas-stopped"];
     for (flags, error) in [
-        (&[][..], "the restore lacks the Raft log of bob,"),
-        (&["--skip", "alice"][..], "the restore lacks the Raft log of bob,"),
-        (&["--skip", "bob"][..], "cannot read the payments of alice"),
+        (&[][..], "nodes other than alice got the right to pay"),
+        (&["--payer", "alice", "--payer", "bob"][..], "is not set up for sending"),
+        (&["--payer", "alice"][..], "cannot read the payments of alice"),
     ] {
         let refused = world.try_cli(0, &[&command[..], flags].concat()).await;
         assert!(!refused.done() && refused.err.contains(error), "{refused:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_lets_no_node_pay_that_a_restore_would_not_find_among_the_configured_payers() {
+    let world =
+        start(NodeSource::Blocks, |options| (options.replicas, options.lnds, options.spare_lnds) = (1, 2, 1))
+            .await;
+    let joined = world.try_cli(0, &["front-node", "join", &join_file(&world, BOB, true)]).await;
+    assert!(joined.done() && joined.err.contains("muxd.toml lists the paying nodes"), "{joined:?}");
+    assert!(!joined.out.contains("sending is on"), "{joined:?}");
+    let refused = world.try_cli(0, &["front-node", "sending", "bob", "on"]).await;
+    assert!(
+        refused.code == Some(1) && refused.err.contains("muxd.toml lists the paying nodes"),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use mux_raft::machine::definition::{DefinitionCommand, NAME_BYTES_MAX, NETWORKS_
 use mux_raft::machine::{State, level};
 use muxd_replica::audit;
 use muxd_replica::config::Lnurl;
-use muxd_replica::definition::{self, SET_UP_SENDING};
+use muxd_replica::definition::{self, PAYERS_ARE_LISTED, SET_UP_SENDING};
 use muxd_replica::lnurl::Payees;
 use muxd_replica::webhook::Network;
 use std::sync::Arc;
@@ -103,6 +103,9 @@ impl DefinitionService for DefinitionApi {
                         .into(),
                 );
             }
+            _ if enabled && context.definition.local().excludes_payer(&node) => {
+                return refuse(PAYERS_ARE_LISTED.into());
+            }
             None if enabled => return refuse(format!("the node has no paying macaroon: {SET_UP_SENDING}")),
             None => {}
             Some(command) => {
@@ -121,15 +124,14 @@ impl DefinitionService for DefinitionApi {
         front_nodes::add_front_node(&self.0, request).await
     }
 
-    async fn reconcile_skipping_nodes(
+    async fn reconcile_named_payers(
         &self,
-        request: Request<proto::ReconcileSkippingNodesRequest>,
+        request: Request<proto::ReconcileNamedPayersRequest>,
     ) -> RpcResult<proto::ReconcilePaymentsResponse> {
         require_budget_admin(&request)?;
-        audit::describe(&request, |request| format!("skipped {:?}", request.skipped_nodes));
-        let proto::ReconcileSkippingNodesRequest { former_replicas_stopped, skipped_nodes } =
-            request.into_inner();
-        Ok(Response::new(reconcile(&self.0, former_replicas_stopped, &skipped_nodes).await?))
+        audit::describe(&request, |request| format!("payers {:?}", request.payers));
+        let proto::ReconcileNamedPayersRequest { former_replicas_stopped, payers } = request.into_inner();
+        Ok(Response::new(reconcile(&self.0, former_replicas_stopped, &payers).await?))
     }
 }
 

@@ -36,8 +36,8 @@ pub(super) async fn payment(
         PaymentCommand::Exclusive { node, off } => {
             admin::set_exclusive(&mut client, &node, !off, as_json).await?
         }
-        PaymentCommand::Reconcile { former_replicas_stopped, skip } => {
-            admin::reconcile(&client, former_replicas_stopped, skip, as_json).await?
+        PaymentCommand::Reconcile { former_replicas_stopped, payer } => {
+            admin::reconcile(&mut client, former_replicas_stopped, payer, as_json).await?
         }
     };
     output::print(&text)

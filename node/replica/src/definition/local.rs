@@ -163,6 +163,17 @@ impl LocalDefinition {
         self.fronts.iter().find(|front| front.node == *node).filter(|_| !self.is_applied(state, node))
     }
 
+    /// Returns whether the configuration lists the paying nodes. Initial join files alone leave that to the Raft log.
+    pub(super) fn lists_payers(&self) -> bool {
+        self.paying.keys().any(|node| !self.is_initial(node))
+    }
+
+    /// Returns whether the configuration lists the paying nodes without this one. The Raft log then cannot let it pay,
+    /// because a restore relies on that list.
+    pub fn excludes_payer(&self, node: &NodePubkey) -> bool {
+        self.lists_payers() && !self.paying.contains_key(node)
+    }
+
     /// Returns the node's paying macaroon, if the configuration lets it pay.
     pub fn paying_file(&self, state: &State, node: &NodePubkey) -> Option<&PathBuf> {
         self.paying.get(node).filter(|_| !self.is_applied(state, node))

@@ -8,7 +8,7 @@ use super::local::{LocalDefinition, Vetting};
 use crate::ip_network::Network;
 use crate::joined::reference;
 use mux_raft::machine::State;
-use mux_raft::machine::definition::{JoinTerms, Subject};
+use mux_raft::machine::definition::{JoinTerms, PayingTerms, Subject};
 use mux_raft::machine::model::{FrontNode, FrontNodeAccess, FrontNodeMode};
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_front_node::{CertificateSource, EndpointConfig, FrontNodeConfig};
@@ -23,8 +23,10 @@ pub struct Effective {
     pub fronts: BTreeMap<NodePubkey, FrontNodeConfig>,
     /// The nodes that have a paying macaroon, including removed ones.
     pub paying: BTreeMap<NodePubkey, PayingMacaroon>,
-    /// Whether the Raft log, and not only the configuration, has given a node the right to pay.
-    has_logged_payer: bool,
+    /// The nodes that the Raft log has given the right to pay, also if their records are ignored.
+    logged_payers: BTreeSet<NodePubkey>,
+    /// Whether only the configuration gives the right to pay.
+    are_payers_configured: bool,
     pub webhook_networks: Vec<Network>,
     /// The keys of the records that are ignored because their MAC is wrong.
     pub rejected: Vec<String>,
@@ -46,20 +48,20 @@ impl Effective {
 
     /// Returns the nodes that may have paid after a backup of this state. Sending may have been turned on since.
     pub fn possible_payers(&self) -> BTreeSet<NodePubkey> {
-        let present = self.paying.keys().filter(|node| self.fronts.contains_key(*node));
+        let present =
+            self.paying.keys().chain(&self.logged_payers).filter(|node| self.fronts.contains_key(*node));
         present.copied().chain(self.sending_nodes()).collect()
     }
 
-    /// Returns the nodes besides [`Self::possible_payers`] that may have paid before a restore, with their names. In a
-    /// cluster whose configuration names all payers, those are only the nodes that may have been joined since the backup.
-    pub fn doubtful_payers(&self, state: &State) -> BTreeMap<NodePubkey, String> {
-        // Signed tags came with the same feature level as the right to pay in the Raft log.
-        let may_be_joined = |node: &NodePubkey| {
-            state.lacks_only_signed_payments() && state.all_front_nodes().all(|front| front.node != *node)
+    /// Returns whether no entry that a restore lacks can have let another node pay. A node that only a journal names may
+    /// mean that the configuration is outdated.
+    pub fn knows_all_payers(&self, state: &State) -> bool {
+        let is_unknown = |node: NodePubkey| {
+            !self.fronts.contains_key(&node) && state.all_front_nodes().all(|front| front.node != node)
         };
-        let (mut nodes, payers) = (state.incomplete_nodes(), self.possible_payers());
-        nodes.retain(|node, _| !payers.contains(node) && (self.has_logged_payer || may_be_joined(node)));
-        nodes
+        let mut unread = state.restore_gaps().iter().filter_map(|gap| gap.node);
+        // Signed tags came with the same feature level as the right to pay in the Raft log.
+        self.are_payers_configured && !(state.lacks_only_signed_payments() && unread.any(is_unknown))
     }
 
     pub fn may_pay(&self, node: &NodePubkey) -> bool {
@@ -107,11 +109,16 @@ pub(super) fn merge(
         effective.paying.extend(paying(local, state, &node, terms).map(|paying| (node, paying)));
     }
     // An ignored record counts too, because its node may have paid under an earlier credential key.
-    effective.has_logged_payer = records.joins.iter().any(|(node, signed)| {
-        signed.value.paying.as_ref().is_some_and(|paying| paying.macaroon.is_some())
-            && local.paying_file(state, node).is_none()
-    });
+    let logged =
+        records.joins.iter().filter(|(_, signed)| signed.value.paying.as_ref().is_some_and(is_granted));
+    effective.logged_payers = logged.map(|(node, _)| *node).collect();
+    effective.are_payers_configured = local.lists_payers() && effective.logged_payers.is_empty();
     effective
+}
+
+/// Returns whether the terms do more than renew a configured paying macaroon.
+fn is_granted(terms: &PayingTerms) -> bool {
+    terms.is_on || terms.macaroon.as_deref().is_some_and(|marker| reference::replaced_by(marker).is_none())
 }
 
 /// Returns the zones by member slot.
@@ -232,7 +239,7 @@ fn paying(
     let copied = copy.and_then(|file| reference::copied_path(&name, marker, file));
     Some(PayingMacaroon {
         path: copied.unwrap_or_else(|| reference::stored_path(&name)),
-        is_on: paying?.is_on,
+        is_on: paying?.is_on && !local.excludes_payer(node),
     })
 }
 

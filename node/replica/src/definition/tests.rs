@@ -8,7 +8,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::definition::{DefinitionCommand, Join};
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy};
-use mux_raft::machine::recovery::Takeover;
+use mux_raft::machine::recovery::{RestoreGap, Takeover};
 use mux_raft::machine::{Command, Reply};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::join::{JoinEndpoint, JoinFile};
@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const NODE: NodePubkey = NodePubkey([2; 33]);
+const BOB: NodePubkey = NodePubkey([3; 33]);
 const POLICY: FrontNodePolicy = FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
 const LINK: [u8; 40] = [2; 40];
 const PAYING: [u8; 50] = [2; 50];
@@ -163,33 +164,58 @@ fn a_reconciliation_reads_a_node_until_it_is_both_turned_off_and_removed() {
     }
 }
 
+/// Sets bob up for sending, with a record that `signer` signs.
+fn grant_bob(replica: &Replica, signer: &Definition) {
+    let policy = FrontNodePolicy { scid: 2, ..POLICY };
+    let of_bob = JoinRequest { node: BOB, alias: "bob".into(), policy, ..request("b:1", "B", true, true) };
+    let join = replica.read(|_, state| signer.join(state, of_bob)).unwrap();
+    replica.run(DefinitionCommand::Join(Box::new(join)));
+}
+
 #[test]
-fn a_node_without_its_raft_log_is_a_doubtful_payer_only_if_the_log_can_have_let_it_pay() {
-    let (dir, bob, unknown) = (tempfile::tempdir().unwrap(), NodePubkey([3; 33]), NodePubkey([4; 33]));
-    for (is_in_files, expected) in [(true, vec![unknown]), (false, vec![bob, unknown])] {
-        let files = with_alice(dir.path(), &certificate(), true, false);
-        let replica = Replica::new(if is_in_files { files } else { LocalDefinition::default() });
-        replica.join(request("file:1", "A", !is_in_files, true)).unwrap();
-        let policy = FrontNodePolicy { scid: 2, ..POLICY };
-        replica.run(Command::PutFrontNode { node: bob, alias: "bob".into(), policy });
-        let mut state = replica.read(|_, state| state.clone());
-        state.begin_lineage(Takeover { front_nodes: [NODE, bob, unknown].into(), ..Takeover::default() });
-        assert!(replica.definition.refresh(&state).doubtful_payers(&state).into_keys().eq(expected));
+fn the_raft_log_lets_no_other_node_pay_if_the_configuration_lists_the_payers() {
+    let dir = tempfile::tempdir().unwrap();
+    for (is_paying, is_initial, may_bob_pay) in
+        [(true, false, false), (true, true, true), (false, false, true)]
+    {
+        let replica = Replica::new(with_alice(dir.path(), &certificate(), is_paying, is_initial));
+        grant_bob(&replica, &replica.definition);
+        assert_eq!(replica.effective().paying[&BOB].is_on, may_bob_pay);
     }
 }
 
 #[test]
-fn a_node_whose_right_to_pay_a_retired_key_signed_is_a_doubtful_payer() {
-    let (dir, bob) = (tempfile::tempdir().unwrap(), NodePubkey([3; 33]));
-    let replica = Replica::new(with_alice(dir.path(), &certificate(), true, false));
-    let retired = Definition::new(LocalDefinition::default(), key(2));
+fn a_restore_knows_all_payers_only_if_the_configuration_lists_them_and_the_raft_log_has_none() {
+    let (dir, tls_cert) = (tempfile::tempdir().unwrap(), certificate());
+    let knows_all = |replica: &Replica| replica.read(|own, state| own.refresh(state).knows_all_payers(state));
+    for (is_paying, is_initial) in [(true, true), (false, false)] {
+        let replica = Replica::new(with_alice(dir.path(), &tls_cert, is_paying, is_initial));
+        assert!(!knows_all(&replica));
+    }
+    let replica = Replica::new(with_alice(dir.path(), &tls_cert, true, false));
     let policy = FrontNodePolicy { scid: 2, ..POLICY };
-    let of_bob = JoinRequest { node: bob, alias: "bob".into(), policy, ..request("b:1", "B", true, true) };
-    let join = replica.read(|_, state| retired.join(state, of_bob)).unwrap();
-    replica.run(DefinitionCommand::Join(Box::new(join)));
-    let mut state = replica.read(|_, state| state.clone());
-    state.begin_lineage(Takeover { front_nodes: [NODE, bob].into(), ..Takeover::default() });
-    assert!(replica.definition.refresh(&state).doubtful_payers(&state).into_keys().eq([bob]));
+    replica.run(Command::PutFrontNode { node: BOB, alias: "bob".into(), policy });
+    let paying_marker = Some(reference::marker(&PAYING, Some(LINK.as_slice())));
+    replica.join(JoinRequest { paying_marker, ..request("file:1", &tls_cert, true, true) }).unwrap();
+    assert!(knows_all(&replica), "neither bob nor a renewal needs a statement");
+    for (node, is_known) in [(BOB, true), (NodePubkey([4; 33]), false)] {
+        let mut state = replica.read(|_, state| state.clone());
+        state.begin_lineage(Takeover::default());
+        let gap =
+            RestoreGap { node: Some(node), alias: String::new(), from_ms: 0, to_ms: 0, cause: String::new() };
+        state.set_gaps(vec![gap], BTreeMap::new());
+        assert_eq!(replica.definition.refresh(&state).knows_all_payers(&state), is_known);
+    }
+    grant_bob(&replica, &replica.definition);
+    assert!(!knows_all(&replica));
+}
+
+#[test]
+fn a_reconciliation_needs_a_node_whose_right_to_pay_a_retired_key_signed() {
+    let replica = Replica::new(LocalDefinition::default());
+    grant_bob(&replica, &Definition::new(LocalDefinition::default(), key(2)));
+    let effective = replica.effective();
+    assert!(effective.paying.is_empty() && effective.possible_payers().contains(&BOB));
 }
 
 #[test]

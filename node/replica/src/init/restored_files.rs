@@ -320,8 +320,9 @@ impl StoredReplica {
 
     /// Replaces the node's join file or `[[front_nodes]]` block, and keeps its zone and fees.
     fn join(&mut self, join: &JoinFile) {
+        let parse = |path: &Value| JoinFile::parse(&self.file(path.as_str()?)?).ok();
         let is_same = |block: &Value| {
-            let stored = block.get("path").and_then(|path| JoinFile::parse(&self.file(path.as_str()?)?).ok());
+            let stored = block.get("path").and_then(parse);
             let pubkey = block.get("pubkey").and_then(|pubkey| pubkey.as_str()?.parse().ok());
             stored.map(|stored| stored.pubkey).or(pubkey) == Some(join.pubkey)
         };
@@ -335,6 +336,12 @@ impl StoredReplica {
                     .flatten(),
             );
         }
+        let former = block.get("path").and_then(parse);
+        let alias =
+            former.as_ref().map(|former| former.alias.as_str()).or_else(|| block.get("alias")?.as_str());
+        let mut listed = config.get("paying_nodes").and_then(Value::as_array).into_iter().flatten();
+        let could_pay = former.as_ref().is_some_and(|former| former.paying_macaroon.is_some())
+            || listed.any(|node| node.get("alias").and_then(Value::as_str) == alias);
         if let (Some(alias), Some(paying)) =
             (block.get("alias"), config.get_mut("paying_nodes").and_then(Value::as_array_mut))
         {
@@ -345,8 +352,9 @@ impl StoredReplica {
                 .filter_map(Value::as_table_mut);
             own.for_each(|node| drop(node.insert("alias".into(), join.alias.as_str().into())));
         }
-        // The Raft log defines a node that had no block, and keeps doing so.
-        if block.is_empty() {
+        // The Raft log keeps defining a node that had no block, or that only the log let pay. Otherwise the new configuration
+        // would pass for a list of all paying nodes.
+        if block.is_empty() || (join.paying_macaroon.is_some() && !could_pay) {
             block.insert("initial".into(), true.into());
         }
         block.retain(|key, _| ["initial", "zone", "fee_base_msat", "fee_ppm", "cltv_delta"].contains(&key));

@@ -86,37 +86,42 @@ impl Sender {
         })
     }
 
-    /// Fails if a node that is neither read nor skipped may have been set up for sending in entries that are lost.
+    /// Fails unless every node that can have paid is read. Even a copy of the Raft log that looks whole may have been cut
+    /// off before a node got the right to pay, so only the configuration or the budget admin can list these nodes.
     fn require_all_read(
         &self,
         paying: &PayingNodes,
         read: &BTreeSet<NodePubkey>,
-        skipped: &[String],
+        payers: &[String],
     ) -> Result<(), SendError> {
         let effective = paying.effective();
-        let mut left = self.read(|state| effective.doubtful_payers(state));
         // A node that was joined for sending during the reconciliation has not been read.
         if let Some(node) = effective.possible_payers().difference(read).next() {
             return Err(self.unreadable(node, "it was set up for sending meanwhile, so repeat the command"));
         }
-        left.retain(|node, name| {
-            !read.contains(node) && !skipped.contains(name) && !skipped.contains(&node.to_string())
-        });
-        if left.is_empty() {
-            return Ok(());
+        let aliases: Vec<String> = read.iter().map(|node| self.alias(node)).collect();
+        let is_read =
+            |name: &String| aliases.contains(name) || read.iter().any(|node| node.to_string() == *name);
+        if let Some(name) = payers.iter().find(|name| !is_read(name)) {
+            return Err(SendError::Refused(format!(
+                "{name:?} is not set up for sending, so its payments cannot be read: run `muxcli front-node join` with its \
+                 current join file. If it is lost for good, check the applications' pending payments by hand, and omit it"
+            )));
         }
-        Err(SendError::Refused(format!(
-            "the restore lacks the Raft log of {}, which may have been set up for sending after the backup: run `muxcli \
-             front-node join` with each node's current join file. If a node has not paid since the backup, or is lost for \
-             good, pass its name as --skip",
-            left.into_values().collect::<Vec<_>>().join(", ")
-        )))
+        if payers.is_empty() && !self.read(|state| effective.knows_all_payers(state)) {
+            return Err(SendError::Refused(format!(
+                "the restore cannot know whether nodes other than {} got the right to pay after the backup, and their \
+                 payments could be made again: pass --payer for every node that has had that right since the backup",
+                aliases.join(", ")
+            )));
+        }
+        Ok(())
     }
 
     /// Adopts the missing payments, allows sending again, and returns their number. The replicas of the original
-    /// cluster must be stopped. `skipped` names the nodes without a paying macaroon that the budget admin answers for.
-    /// The call is safe to repeat.
-    pub async fn reconcile(&self, skipped: &[String]) -> Result<u64, SendError> {
+    /// cluster must be stopped. `payers` is the budget admin's list of the nodes that could pay since the backup, by alias
+    /// or public key. The call is safe to repeat.
+    pub async fn reconcile(&self, payers: &[String]) -> Result<u64, SendError> {
         if !self.read(State::needs_payment_reconciliation) {
             return Ok(0);
         }
@@ -129,7 +134,7 @@ impl Sender {
         let nodes = self.nodes_to_read(paying);
         let failed = |node, why: anyhow::Error| self.unreadable(node, &format!("{why:#}"));
         // Fail before the long wait if a node is missing or unusable.
-        self.require_all_read(paying, &nodes, skipped)?;
+        self.require_all_read(paying, &nodes, payers)?;
         for node in &nodes {
             self.list(node, 0).await.map_err(|why| failed(node, why.into()))?;
         }
@@ -145,8 +150,7 @@ impl Sender {
         for found in found.into_values() {
             adopted += u64::from(self.adopt(found).await?);
         }
-        // A journal that was read meanwhile may name another node.
-        self.require_all_read(paying, &nodes, skipped)?;
+        self.require_all_read(paying, &nodes, payers)?;
         self.commit(SendingCommand::Reconcile, Instant::now() + CALL_TIMEOUT).await?;
         Ok(adopted)
     }

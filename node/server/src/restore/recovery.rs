@@ -106,16 +106,7 @@ impl JournalSources<'_> {
         let mut books = RecoveredBooks::after(replay, state);
         let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
         let (token, unresolved) = (fences.token, fences.unresolved);
-        let has_whole_log =
-            !complete_payers.is_empty() && last_copied <= replayed.0.index && !fences.has_later_generation;
-        books.takeover = Some(Takeover {
-            token,
-            unread,
-            unresolved,
-            complete_payers,
-            has_whole_log,
-            ..Takeover::default()
-        });
+        books.takeover = Some(Takeover { token, unread, unresolved, complete_payers, ..Takeover::default() });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();
         let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
         let payments = books

@@ -197,7 +197,7 @@ impl Report<'_> {
             steps.push(format!("On the machine that has ca.key, add more replicas:\n     muxd add-replica --dir DIR --id ID --like {first}\n"));
         }
         steps.extend(self.joins());
-        if self.state.has_used_sending() || !self.definition.paying.is_empty() {
+        if self.state.has_used_sending() || !self.definition.possible_payers().is_empty() {
             steps.push(self.reconciliation());
         }
         let numbered: Vec<_> =
@@ -225,9 +225,8 @@ impl Report<'_> {
         let paying = definition.possible_payers();
         let used =
             self.state.nodes_used_for_sending().iter().filter(|node| self.state.front_node(node).is_some());
-        let others = definition.doubtful_payers(self.state);
-        let is_automatic = !paying.is_empty()
-            && others.is_empty()
+        let knows_all = definition.knows_all_payers(self.state);
+        let is_automatic = knows_all
             && paying
                 .iter()
                 .all(|node| definition.fronts.get(node).is_some_and(|front| front.endpoints.len() == 1))
@@ -235,21 +234,18 @@ impl Report<'_> {
         if is_automatic {
             return "Sending resumes by itself about two minutes after the start.\n".into();
         }
-        let (config, others) = (path.display(), others.into_values().collect::<Vec<_>>().join(", "));
-        let others = if others.is_empty() {
-            others
+        let (check, flag) = if knows_all {
+            ("Make sure that `muxcli payment status` lists every node that has paid, and run", "")
         } else {
-            format!(
-                " These nodes may have been set up for sending since the backup: {}. Join each one that was, and pass \
-                 the others as --skip.",
-                line(&others)
+            (
+                "Name every node that has had the right to pay since the backup, each with its own --payer",
+                " --payer NODE",
             )
         };
         format!(
-            "Sending is off until you reconcile the outgoing payments, because the restore may lack some.{others} Make sure \
-             that `muxcli payment status` lists every node that has paid, and run:\n     \
-             muxd bake-budget-admin --config {config} --save-to FILE --valid-for 1h\n     \
-             muxcli --config {config} --macaroon FILE payment reconcile --former-replicas-stopped\n"
+            "Sending is off until you reconcile the outgoing payments, because the restore may lack some. {check}:\n     \
+             muxcli --config {} payment reconcile --former-replicas-stopped{flag}\n",
+            path.display()
         )
     }
 }

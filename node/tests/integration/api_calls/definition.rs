@@ -5,9 +5,8 @@ use mux_proto::mux::v1::address_service_client::AddressServiceClient;
 use mux_proto::mux::v1::credential_key_service_client::CredentialKeyServiceClient;
 use mux_proto::mux::v1::definition_service_client::DefinitionServiceClient;
 use mux_proto::mux::v1::{
-    AddAddressRequest, AddFrontNodeRequest, JoinPayingNodeRequest, ReconcileSkippingNodesRequest,
-    ReplicaZone, SetCredentialKeyRequest, SetSendingRequest, SetWebhookNetworksRequest,
-    UpdateDefinitionRequest,
+    AddAddressRequest, AddFrontNodeRequest, JoinPayingNodeRequest, ReconcileNamedPayersRequest, ReplicaZone,
+    SetCredentialKeyRequest, SetSendingRequest, SetWebhookNetworksRequest, UpdateDefinitionRequest,
 };
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
@@ -67,7 +66,7 @@ async fn the_admin_token_cannot_write_a_privileged_record() {
         definition.join_paying_node(JoinPayingNodeRequest::default()).await.unwrap_err(),
         definition.set_sending(sending).await.unwrap_err(),
         definition.add_front_node_as_budget_admin(AddFrontNodeRequest::default()).await.unwrap_err(),
-        definition.reconcile_skipping_nodes(ReconcileSkippingNodesRequest::default()).await.unwrap_err(),
+        definition.reconcile_named_payers(ReconcileNamedPayersRequest::default()).await.unwrap_err(),
     ] {
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }

@@ -17,7 +17,7 @@ use muxd_common::macaroon::Macaroon;
 use muxd_front_node::{CertificateSource, FrontNodeConfig};
 use muxd_replica::audit;
 use muxd_replica::config::FrontNode;
-use muxd_replica::definition::JoinRequest;
+use muxd_replica::definition::{JoinRequest, PAYERS_ARE_LISTED};
 use muxd_replica::joined::{JoinedMacaroons, reference};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -111,6 +111,9 @@ pub(in crate::handlers) async fn join(
             "the paying macaroon was not stored, because that needs feature level {}: upgrade every replica, and join again",
             level::DEFINITION
         )),
+        _ if has_paying && context.definition.local().excludes_payer(&node) => {
+            Some(format!("sending through {alias} stays off, because {PAYERS_ARE_LISTED}"))
+        }
         _ if has_paying && !sending => Some(format!(
             "sending through {alias} stays off until you run `muxcli front-node sending {alias} on`"
         )),

@@ -140,7 +140,7 @@ pub(super) async fn resolve(
 pub(in crate::handlers) async fn reconcile(
     context: &Context,
     former_replicas_stopped: bool,
-    skipped: &[String],
+    payers: &[String],
 ) -> Result<v1::ReconcilePaymentsResponse, ApiError> {
     context.consensus.read_barrier().await?;
     if !former_replicas_stopped && context.read_cluster(State::needs_payment_reconciliation) {
@@ -148,7 +148,7 @@ pub(in crate::handlers) async fn reconcile(
             "stop every replica of the original cluster, or revoke its paying macaroons in LND, and confirm that".into(),
         ));
     }
-    let adopted = context.stop.run_until_cancelled(Box::pin(context.sender.reconcile(skipped))).await;
+    let adopted = context.stop.run_until_cancelled(Box::pin(context.sender.reconcile(payers))).await;
     let adopted = adopted.ok_or_else(|| ApiError::Unavailable("this replica is shutting down".into()))??;
     Ok(v1::ReconcilePaymentsResponse { adopted })
 }

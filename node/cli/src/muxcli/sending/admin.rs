@@ -10,7 +10,7 @@ use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, render};
 use mux_proto::mux::v1::resolve_payment_request::Outcome;
 use mux_proto::mux::v1::{
-    PayingNode, ReconcilePaymentsRequest, ReconcileSkippingNodesRequest, ResolvePaymentRequest,
+    PayingNode, ReconcileNamedPayersRequest, ReconcilePaymentsRequest, ResolvePaymentRequest,
     SetExclusiveRequest,
 };
 use serde_json::json as value;
@@ -68,9 +68,9 @@ pub(super) async fn resolve(
 }
 
 pub(super) async fn reconcile(
-    client: &Client,
+    client: &mut Client,
     former_replicas_stopped: bool,
-    skipped_nodes: Vec<String>,
+    payers: Vec<String>,
     as_json: bool,
 ) -> Result<String, Failure> {
     if !former_replicas_stopped {
@@ -80,14 +80,15 @@ pub(super) async fn reconcile(
                 .into(),
         ));
     }
+    client.become_budget_admin()?;
     output::note("muxcli: reconciling with the paying nodes, which takes about 90 seconds");
     let limit = client.timeout_or(RECONCILE_TIMEOUT);
-    let response = if skipped_nodes.is_empty() {
+    let response = if payers.is_empty() {
         let request = client.request_within(ReconcilePaymentsRequest { former_replicas_stopped }, limit);
         client.sending().reconcile_payments(request).await
     } else {
-        let request = ReconcileSkippingNodesRequest { former_replicas_stopped, skipped_nodes };
-        client.definitions().reconcile_skipping_nodes(client.request_within(request, limit)).await
+        let request = ReconcileNamedPayersRequest { former_replicas_stopped, payers };
+        client.definitions().reconcile_named_payers(client.request_within(request, limit)).await
     };
     let adopted = response.map_err(explain_denial).map_err(Failure::of_write)?.into_inner().adopted;
     let text =

@@ -57,14 +57,15 @@ pub enum PaymentCommand {
     Resolve(ResolveArgs),
     /// After a restore, read the payments of every paying node and allow sending again. Takes about 90 seconds.
     ///
-    /// Needs the macaroon from `muxd bake-budget-admin`. It is safe to repeat.
+    /// Needs --config, or the macaroon from `muxd bake-budget-admin`. It is safe to repeat.
     Reconcile {
         /// Confirm that no replica of the original cluster can still reach a front node (required).
         #[arg(long)]
         former_replicas_stopped: bool,
-        /// Confirm that a node which the command asks for has not paid since the backup, or is lost. Can be repeated.
+        /// A node that has had the right to pay since the backup. Repeat the flag to name all of them. Required unless the
+        /// configuration lists the paying nodes.
         #[arg(long, value_name = "NODE")]
-        skip: Vec<String>,
+        payer: Vec<String>,
     },
     /// Declare that only the cluster pays through a node, so that lookups work while that node is down.
     ///

@@ -172,3 +172,21 @@ fn a_configuration_error_names_the_join_block() {
         assert!(Config::parse(file, &[]).is_ok(), "muxcli needs no join file");
     }
 }
+
+#[test]
+fn a_restore_does_not_turn_a_right_to_pay_from_the_raft_log_into_a_configured_one() {
+    let (dir, mut plan) = temporary_plan();
+    let paying = |file: JoinFile| JoinFile { paying_macaroon: Some(vec![2; 50]), ..file };
+    let (alice, bob) = (node("alice", 1, "127.0.0.1:1"), paying(node("bob", 2, "127.0.0.1:2")));
+    let written = init(&mut plan, &[alice.clone(), bob.clone()], None, FixedPorts::default()).unwrap();
+    for replica in &written.replicas {
+        let text = std::fs::read_to_string(&replica.config).unwrap();
+        std::fs::write(&replica.config, text.replace("\ninitial = true", "")).unwrap();
+    }
+    let recovery = RecoveryFile::collect(Some(&written.dir), &[]).unwrap().0;
+    let changes = RestoredChanges { joins: vec![paying(alice), bob], ..RestoredChanges::default() };
+    let restored = recovery.unpack(&dir.path().join("restored"), &changes).unwrap();
+    let (_, security) = Config::parse_parts(&restored.configs[0], &[]).unwrap();
+    assert_eq!(security.paying_nodes.len(), 2);
+    assert!(security.definition.initial_files.iter().map(|file| file.alias.as_str()).eq(["alice"]));
+}

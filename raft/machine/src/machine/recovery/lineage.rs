@@ -39,10 +39,6 @@ pub(in crate::machine) struct Lineage {
     complete_payers: BTreeSet<NodePubkey>,
     /// The front nodes that the restore read, or whose journals it awaits.
     front_nodes: BTreeSet<NodePubkey>,
-    /// See [`Takeover::has_whole_log`].
-    has_whole_log: bool,
-    /// The [`State::incomplete_nodes`] of earlier restores whose payments were not reconciled.
-    earlier_nodes: BTreeSet<NodePubkey>,
     /// Whether every payment that the restore may lack has a signed tag.
     has_signed_tags: bool,
     /// The sequence number and time that an earlier generation gave to each event that was recovered late.
@@ -62,8 +58,6 @@ pub struct Takeover {
     pub complete_payers: BTreeSet<NodePubkey>,
     /// The front nodes that the restore read, or that the backup or a journal names.
     pub front_nodes: BTreeSet<NodePubkey>,
-    /// Whether the replay reached the end of a fenced proxy's copy of the Raft log, and nothing shows later entries.
-    pub has_whole_log: bool,
 }
 
 impl Lineage {
@@ -166,25 +160,6 @@ impl State {
         self.recovery.lineage.front_nodes.contains(node)
     }
 
-    /// Returns the lost cluster's front nodes that may have got the right to pay in entries that the restore lacks, each
-    /// with its alias or public key.
-    #[must_use]
-    pub fn incomplete_nodes(&self) -> BTreeMap<NodePubkey, String> {
-        let Recovery { lineage, gaps, .. } = &self.recovery;
-        let name = |node: NodePubkey| {
-            let in_gap = gaps.iter().find(|gap| gap.node == Some(node) && !gap.alias.is_empty());
-            let alias =
-                self.front_node(&node).map(|front| &front.alias).or_else(|| in_gap.map(|gap| &gap.alias));
-            (node, alias.map_or_else(|| node.to_string(), String::clone))
-        };
-        let known =
-            lineage.front_nodes.iter().filter(|_| !lineage.has_whole_log).chain(&lineage.earlier_nodes);
-        // A journal that was read after the restore can name more nodes.
-        let is_new = |node: &NodePubkey| !lineage.is_empty() && !self.is_known_to_restore(node);
-        let all = known.copied().chain(gaps.iter().filter_map(|gap| gap.node).filter(is_new));
-        all.filter(|node| !self.has_all_payments_of(node)).map(name).collect()
-    }
-
     /// Returns whether every outgoing payment that the restore may lack has a signed tag.
     #[must_use]
     pub fn lacks_only_signed_payments(&self) -> bool {
@@ -200,13 +175,11 @@ impl State {
     /// Records a restore of this state. Call it before anything else changes the state.
     #[doc(hidden)]
     pub fn begin_lineage(&mut self, takeover: Takeover) {
-        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes, has_whole_log } =
-            takeover;
+        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes } = takeover;
         let origin = self.origin();
         let is_reconciled = !self.needs_payment_reconciliation();
         let has_signed_tags = self.feature_level() >= level::LINEAGE
             && (is_reconciled || self.recovery.lineage.has_signed_tags);
-        let earlier_nodes = self.incomplete_nodes().into_keys().filter(|_| !is_reconciled).collect();
         let former = std::mem::take(&mut self.recovery.lineage);
         if !is_reconciled {
             complete_payers.retain(|node| former.complete_payers.contains(node));
@@ -220,8 +193,6 @@ impl State {
             missing_payments: 0,
             complete_payers,
             front_nodes,
-            has_whole_log,
-            earlier_nodes,
             has_signed_tags,
             original_events: former.original_events,
         };
