@@ -3,6 +3,7 @@
 use crate::restore::{kill_all, restore};
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::lndsim::v1::{RotateTlsCertRequest, SetPayingRequest};
+use mux_raft::backup::inspect;
 use mux_testbed::cluster::{ClusterOptions, NodeSource, fetch, ports};
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use mux_testbed::receiver::{DeliveryFault, Receiver};
@@ -322,4 +323,52 @@ async fn slow_joining_a_node_that_the_restore_did_not_know_does_not_hide_its_gap
             .then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "restarts and restores a cluster; the stage `long-tests` runs it"]
+async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_signed_or_confirmed() {
+    const REFUSED: &str = "in a directory of `muxd setup`";
+    let mut world = start(NodeSource::Blocks, |options| {
+        (options.replicas, options.lnds, options.spare_lnds, options.paying_nodes) = (1, 2, 1, false);
+        options.start_as.feature_level_max = Some(12);
+    })
+    .await;
+    // The simulated LND's macaroons list no permissions, so this one is guarded by its place.
+    let (dir, bob) = (world.cluster.dir().join("bob-setup"), &world.cluster.lnds[BOB]);
+    let (node, endpoint, cert, macaroon) = (bob.node, bob.reached, bob.tls_cert.clone(), dir.join("link"));
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("setup.toml"), "").unwrap();
+    fs::copy(&bob.macaroon, &macaroon).unwrap();
+    let (pubkey, files) = (node.to_string(), (cert.as_path(), macaroon.as_path()));
+    let add_bob = async |world: &TestCluster| {
+        wait_until("bob is added", || async {
+            world.cluster.add_front_node(&pubkey, "bob", endpoint, files).await.ok()?.done().then_some(())
+        })
+        .await;
+    };
+    add_bob(&world).await;
+    let unsigned = world.cluster.save_backup("unsigned").await.unwrap();
+
+    world.step("a backup from after the upgrade needs no confirmation");
+    kill_all(&mut world).await;
+    world.cluster.upgrade_replica(0, None).unwrap();
+    let signed = wait_until("a backup has bob's signed terms", || async {
+        let backup = world.cluster.save_backup(&format!("signed-{}", rand::random::<u64>())).await.ok()?;
+        inspect(&backup).unwrap().state.definition().joins.contains_key(&node).then_some(backup)
+    })
+    .await;
+    kill_all(&mut world).await;
+    let drill = world.cluster.restore_from_file(&signed, &["--dry-run"]).await.unwrap();
+    assert!(drill.out.contains("GAP bob") && !drill.out.contains(REFUSED), "{drill:?}");
+
+    world.step("nothing tells an older backup from a forged one, so the operator confirms the node");
+    let restored = world.cluster.restore_from_file(&unsigned, &[]).await.unwrap();
+    assert!(restored.code == Some(3) && restored.out.contains(REFUSED), "{restored:?}");
+    world.cluster.start_restored().unwrap();
+    let before =
+        wait_until("the new cluster runs", || async { world.cluster.save_backup("restored.bak").await.ok() });
+    assert!(inspect(&before.await).unwrap().state.definition().checked_paths.contains(&node));
+    add_bob(&world).await;
+    world.cluster.wait_ready(SOON).await.unwrap();
 }

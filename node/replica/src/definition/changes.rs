@@ -59,11 +59,16 @@ impl Definition {
     }
 
     /// Returns the command that adds a node by its macaroon's path. The links check that file, unless the budget admin
-    /// chose it. The state machine refuses the command for a node that is set up for sending.
+    /// chose it or they already send it there. Such a path is signed, so that a restore accepts it. The state machine
+    /// refuses the command for a node that is set up for sending.
     pub fn add_by_path(&self, state: &State, request: JoinRequest) -> Command {
         let terms = state.definition().joins.get(&request.node);
         let is_paying = terms.is_some_and(|terms| terms.value.paying.is_some());
-        if request.is_budget_admin && !is_paying && state.feature_level() >= level::DEFINITION {
+        // Signed terms would let a marker select the macaroon of an initial join file.
+        let is_in_use = !reference::is_joined(&request.access)
+            && state.has_unchecked_path(&request.node, &request.access);
+        if (request.is_budget_admin || is_in_use) && !is_paying && state.feature_level() >= level::DEFINITION
+        {
             let join = Join { file: None, ..self.sign(state, request, None, false) };
             return DefinitionCommand::Join(Box::new(join)).into();
         }

@@ -1,13 +1,14 @@
-//! Applies the zones and the initial join files to the Raft log.
+//! Applies the zones and the initial join files to the Raft log, and signs the nodes that an older version added.
 //!
 //! Each content of a join file is applied once, by whichever replica is first. Until then, its node counts as configured.
 
 use super::Definition;
 use super::changes::JoinRequest;
 use super::merge::is_removed;
+use crate::joined::reference;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::definition::{DefinitionCommand, Join, NAME_BYTES_MAX};
-use mux_raft::machine::model::FrontNodeAccess;
+use mux_raft::machine::model::{FrontNode, FrontNodeAccess};
 use mux_raft::machine::{Command, Reply, State, level};
 use mux_raft::types::ReplicaId;
 use muxd_front_node::FrontNodeConfig;
@@ -25,7 +26,8 @@ impl Definition {
     pub async fn apply_initial(self: Arc<Self>, consensus: Arc<dyn Consensus>) {
         let id = consensus.status().borrow().id;
         let pending = || consensus.state().read(|state| self.initial_commands(state, id));
-        while !pending().is_empty() {
+        // Until the cluster has this level, it can still get a path that needs to be signed.
+        while consensus.state().read(State::feature_level) < level::DEFINITION || !pending().is_empty() {
             let is_possible = consensus.state().read(|state| self.can_sign(state));
             let mut pause = POLL_INTERVAL;
             if is_possible && consensus.read_barrier().await.is_ok() {
@@ -97,7 +99,26 @@ impl Definition {
             let join = Join { is_initial: true, ..self.sign(state, request, None, false) };
             Some(DefinitionCommand::Join(Box::new(join)))
         });
-        joins.chain(zones).collect()
+        let old_paths = state.front_nodes().filter_map(|front| self.sign_old_path(state, front));
+        joins.chain(zones).chain(old_paths).collect()
+    }
+
+    /// Signs a macaroon's path from before feature level 13, so that a restore can tell it from a forged one.
+    fn sign_old_path(&self, state: &State, front: &FrontNode) -> Option<DefinitionCommand> {
+        let (node, records) = (front.node, state.definition());
+        let access = state.front_node_access(&node).filter(|access| !reference::is_joined(access))?;
+        if records.checked_paths.contains(&node)
+            || records.joins.contains_key(&node)
+            || self.local.configured(state, &node).is_some()
+        {
+            return None;
+        }
+        let (alias, policy, access) = (front.alias.clone(), front.policy, access.clone());
+        let request =
+            JoinRequest { node, alias, policy, access, paying_marker: None, is_budget_admin: false };
+        let join = Join { is_initial: true, ..self.sign(state, request, None, false) };
+        let is_applied = join.file.as_ref().is_some_and(|file| records.applied_files.contains(file));
+        (!is_applied).then(|| DefinitionCommand::Join(Box::new(join)))
     }
 }
 

@@ -19,9 +19,10 @@ pub enum Vetting {
     /// The transport cannot check it.
     #[default]
     Never,
-    /// Unless the budget admin chose the path, or it was added below feature level 13. Neither an upgrade nor a restore
-    /// thus cuts off a node.
+    /// Unless the budget admin chose the path, or it was added below feature level 13. An upgrade thus cuts off no node.
     ExceptOldPaths,
+    /// Unless the path has signed terms. This is for the state of a backup, which anybody may have written.
+    ExceptSigned,
 }
 
 /// The values of the configuration file, the environment and the flags.

@@ -21,6 +21,8 @@ use std::path::{Path, PathBuf};
 pub struct Effective {
     /// The front nodes that the replica connects to.
     pub fronts: BTreeMap<NodePubkey, FrontNodeConfig>,
+    /// The nodes whose terms in the Raft log have a valid MAC.
+    pub signed_nodes: BTreeSet<NodePubkey>,
     /// The nodes that have a paying macaroon, including removed ones.
     pub paying: BTreeMap<NodePubkey, PayingMacaroon>,
     /// The nodes that the Raft log has given the right to pay, also if their records are ignored.
@@ -100,6 +102,7 @@ pub(super) fn merge(
             let alias = state.front_node(&node).map_or_else(|| node.to_string(), |front| front.alias.clone());
             effective.rejected.push(format!("front_nodes.{alias}"));
         }
+        effective.signed_nodes.extend(terms.map(|_| node));
         let front = match local.configured(state, &node) {
             Some(_) if is_removed(state, &node) => None,
             Some(front) => Some(configured(local, certificates, state, front, terms)),
@@ -203,8 +206,11 @@ fn logged(
 ) -> Option<FrontNodeConfig> {
     let access = state.front_node_access(node)?;
     let mut front = from_log(state.front_node(node)?, access, &local.dir);
-    let is_vetted =
-        local.vetting == Vetting::ExceptOldPaths && state.definition().checked_paths.contains(node);
+    let is_vetted = match local.vetting {
+        Vetting::Never => false,
+        Vetting::ExceptOldPaths => state.definition().checked_paths.contains(node),
+        Vetting::ExceptSigned => !is_signed,
+    };
     if is_vetted && !reference::is_joined(access) {
         front.macaroon = reference::added_path(&front.macaroon);
     }

@@ -438,13 +438,39 @@ fn a_macaroon_path_is_checked_from_an_administrators_new_address_until_the_budge
     }
 }
 
+/// Returns whether a restore of the replica's state checks the node's macaroon file, and whether the new cluster does.
+fn checks_after_restore(replica: &Replica) -> [bool; 2] {
+    let mut state = replica.read(|_, state| state.clone());
+    let local = LocalDefinition { vetting: Vetting::ExceptSigned, ..LocalDefinition::default() };
+    let of_restore = Definition::new(local, key(1)).refresh(&state);
+    state.begin_lineage(Takeover { signed_nodes: of_restore.signed_nodes.clone(), ..Takeover::default() });
+    state.begin_anew();
+    assert!(replica.definition.initial_commands(&state, 1).is_empty(), "the new cluster must sign nothing");
+    [of_restore, replica.definition.refresh(&state)]
+        .map(|effective| reference::added_file(&effective.fronts[&NODE].macaroon).is_some())
+}
+
 #[test]
 fn a_macaroon_path_of_an_older_version_stays_in_use_after_an_upgrade_and_a_restore() {
     let replica = upgraded();
-    let mut state = replica.read(|_, state| state.clone());
-    state.begin_lineage(Takeover::default());
-    state.begin_anew();
-    assert_eq!(replica.definition.refresh(&state).fronts[&NODE].macaroon, Path::new("/lnd/admin.macaroon"));
+    replica.read(|own, state| own.initial_commands(state, 1)).into_iter().for_each(|one| replica.run(one));
+    assert_eq!(replica.effective().fronts[&NODE].macaroon, Path::new("/lnd/admin.macaroon"));
+    assert_eq!(checks_after_restore(&replica), [false; 2]);
+    replica.run(replica.read(|own, state| own.add_by_path(state, by_path("a:1", "B", false))));
+    assert_eq!(checks_after_restore(&replica), [false; 2], "a new certificate keeps the path signed");
+}
+
+#[test]
+fn a_restore_checks_a_macaroon_path_whose_terms_are_missing_forged_or_for_another_address() {
+    assert_eq!(checks_after_restore(&upgraded()), [true; 2]);
+    let forger = Definition::new(LocalDefinition::default(), key(2));
+    let replica = upgraded();
+    replica.run(replica.read(|_, state| forger.add_by_path(state, by_path("b:1", "B", true))));
+    assert_eq!(checks_after_restore(&replica), [true; 2]);
+    let genuine = replica.read(|own, state| own.sign(state, by_path("a:1", "A", true), None, false));
+    let moved = Join { access: by_path("b:1", "B", true).access, ..genuine };
+    replica.run(DefinitionCommand::Join(Box::new(moved)));
+    assert_eq!(checks_after_restore(&replica), [true; 2]);
 }
 
 #[test]

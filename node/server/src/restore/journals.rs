@@ -84,7 +84,7 @@ impl JournalSources<'_> {
     /// Returns the definition that a cluster with this state and this configuration has.
     pub(super) fn definition(&self, state: &State) -> Arc<Effective> {
         let mut local = self.links.definition(self.security);
-        local.vetting = Vetting::ExceptOldPaths;
+        local.vetting = Vetting::ExceptSigned;
         let definition = match &self.keyring {
             Some(keyring) => Definition::with_keyring(local, Arc::clone(keyring)),
             None => Definition::new(local, self.keys.definition().clone()),

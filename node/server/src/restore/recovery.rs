@@ -106,7 +106,15 @@ impl JournalSources<'_> {
         let mut books = RecoveredBooks::after(replay, state);
         let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
         let (token, unresolved) = (fences.token, fences.unresolved);
-        books.takeover = Some(Takeover { token, unread, unresolved, complete_payers, ..Takeover::default() });
+        let signed_nodes = self.definition(state).signed_nodes.clone();
+        books.takeover = Some(Takeover {
+            token,
+            unread,
+            unresolved,
+            complete_payers,
+            signed_nodes,
+            ..Takeover::default()
+        });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();
         let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
         let payments = books

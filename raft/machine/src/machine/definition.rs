@@ -93,7 +93,8 @@ tagged_struct! {
         10 => pub joins: BTreeMap<NodePubkey, Signed<JoinTerms>>,
         /// The fingerprints of the join files that were applied.
         12 => pub applied_files: BTreeSet<String>,
-        /// The nodes that an administrator gave an address or a macaroon's path at this level. Their links check that file.
+        /// The nodes that an administrator gave an address or a macaroon's path at this level, or that a backup had without
+        /// signed terms. Their links check that file.
         14 => pub checked_paths: BTreeSet<NodePubkey>,
     }
 }
@@ -251,6 +252,14 @@ impl State {
         !self.definition.checked_paths.contains(node)
             && now.macaroon == access.macaroon
             && access.endpoints.iter().all(|new| now.endpoints.iter().any(|old| old.address == new.address))
+    }
+
+    /// Makes the links check the macaroon files of all other nodes, because anybody may have written them into a backup.
+    pub(super) fn check_paths_except(&mut self, signed: &BTreeSet<NodePubkey>) {
+        let logged = self.extended.front_nodes.iter().filter(|(_, extra)| extra.access.is_some());
+        self.definition
+            .checked_paths
+            .extend(logged.map(|(node, _)| *node).filter(|node| !signed.contains(node)));
     }
 
     pub(super) fn execute_definition(

@@ -58,6 +58,8 @@ pub struct Takeover {
     pub complete_payers: BTreeSet<NodePubkey>,
     /// The front nodes that the restore read, or that the backup or a journal names.
     pub front_nodes: BTreeSet<NodePubkey>,
+    /// The front nodes whose addresses, certificates and macaroon have a valid MAC in the restored state.
+    pub signed_nodes: BTreeSet<NodePubkey>,
 }
 
 impl Lineage {
@@ -175,7 +177,7 @@ impl State {
     /// Records a restore of this state. Call it before anything else changes the state.
     #[doc(hidden)]
     pub fn begin_lineage(&mut self, takeover: Takeover) {
-        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes } = takeover;
+        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes, signed_nodes } = takeover;
         let origin = self.origin();
         let is_reconciled = !self.needs_payment_reconciliation();
         let has_signed_tags = self.feature_level() >= level::LINEAGE
@@ -196,6 +198,7 @@ impl State {
             has_signed_tags,
             original_events: former.original_events,
         };
+        self.check_paths_except(&signed_nodes);
         self.sending.distrust_missing_records();
         self.raise_feature_level(&mut ApplyEffects::default(), level::LINEAGE.max(self.feature_level()));
     }
