@@ -8,8 +8,9 @@ use super::restore::RestoreError;
 use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
 use crate::log_chunk::{CopiedEntry, LogChunk};
-use crate::machine::State;
+use crate::machine::definition::DefinitionCommand;
 use crate::machine::model::EventKind;
+use crate::machine::{Command, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogIndex, LogTimeMs};
 use std::path::Path;
@@ -46,6 +47,7 @@ pub struct LogReplay {
     /// The entry after which a later generation was restored.
     fork: Option<LogIndex>,
     is_definition_confirmed: bool,
+    newest_key: u32,
 }
 
 impl LogReplay {
@@ -62,6 +64,7 @@ impl LogReplay {
             last_copied: 0,
             fork: None,
             is_definition_confirmed: false,
+            newest_key: 0,
         })
     }
 
@@ -80,7 +83,9 @@ impl LogReplay {
             return Ok(());
         }
         for entry in chunk.entries.iter().filter(|entry| entry.at.index > applied) {
-            self.scratch.put_new(ENTRIES, &entry.at.index.to_be_bytes(), entry)?;
+            if self.scratch.put_new(ENTRIES, &entry.at.index.to_be_bytes(), entry)? {
+                self.newest_key = self.newest_key.max(credential_key_of(entry).unwrap_or(0));
+            }
         }
         if let Some(hash) = chunk.state_hash {
             self.scratch.put(HASHES, &last.to_be_bytes(), &hash)?;
@@ -96,6 +101,12 @@ impl LogReplay {
     #[must_use]
     pub const fn last_copied(&self) -> LogIndex {
         self.last_copied
+    }
+
+    /// Returns the number of the newest credential key in any copied entry, even if the replay stops before it, or 0.
+    #[must_use]
+    pub const fn newest_key(&self) -> u32 {
+        self.newest_key
     }
 
     /// Returns whether a copy has shown that the state has the cluster's own definition.
@@ -172,6 +183,13 @@ impl LogReplay {
         }
         Ok(None)
     }
+}
+
+fn credential_key_of(entry: &CopiedEntry) -> Option<u32> {
+    let envelope = entry.envelope().ok()??;
+    let Command::Definition(command) = envelope.command.base() else { return None };
+    let DefinitionCommand::SetCredentialKey(phase) = &**command else { return None };
+    Some(phase.number)
 }
 
 fn definition_key(index: LogIndex, state_hash: &[u8; 32]) -> Vec<u8> {

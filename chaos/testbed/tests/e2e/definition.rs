@@ -372,3 +372,46 @@ async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_sign
     add_bob(&world).await;
     world.cluster.wait_ready(SOON).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the fence in real time; the stage `long-tests` runs it"]
+async fn slow_a_backup_from_before_a_key_rotation_is_restored_only_with_the_new_key_and_credentials() {
+    let mut world =
+        start(NodeSource::InitialJoinFiles, |options| (options.replicas, options.lnd_proxies) = (1, true))
+            .await;
+    let old_shop = turn_sending_on(&mut world).await;
+    let [files, recovery, old_admin, new_admin, new_shop] =
+        ["cluster", "recovery.toml", "old-admin.macaroon", "cluster/admin.macaroon", "new-shop.macaroon"]
+            .map(|name| world.cluster.dir().join(name).display().to_string());
+    fs::copy(&world.cluster.macaroon, &old_admin).unwrap();
+    let saved =
+        world.cluster.muxd(&["recovery-file", "--dir", &files, "--save-to", &recovery]).await.unwrap();
+    assert!(saved.done(), "{saved:?}");
+    let backup = world.covering_backup().await;
+    world.cli(0, &["keys", "rotate", "--keep-tls-keys", "--dir", &files]).await;
+    world.cli(0, &["app", "rotate", "shop", "--keep-old", "--save-to", &new_shop]).await;
+    world.cli(0, &["keys", "finish", "--dir", &files]).await;
+    kill_all(&mut world).await;
+
+    world.step("the proxy's copy of the Raft log shows that the old recovery file lacks the key");
+    let refused = world.cluster.restore_from_file(&backup, &[]).await.unwrap();
+    assert!(refused.code == Some(64) && refused.err.contains("key 1 is missing"), "{refused:?}");
+    assert!(!world.cluster.dir().join("restored").exists());
+    let drill = world.cluster.restore_from_file(&backup, &["--dry-run", "--no-replay"]).await.unwrap();
+    assert!(drill.out.contains("had rotated to credential key 1"), "{drill:?}");
+
+    world.step("the recovery file from after the rotation restores the cluster");
+    fs::copy(Path::new(&files).join("recovery.toml"), &recovery).unwrap();
+    let (report, _) = world.start_from_file(&backup, &[]).await;
+    assert!(report.contains("credentials stay invalid") && report.contains("alice may pay"), "{report}");
+    assert!(!report.contains("wrong MAC"), "{report}");
+    for (old, new) in [(&old_admin, &new_admin), (&old_shop, &new_shop)] {
+        world.cli(0, &["--macaroon", new, "invoice", "list"]).await;
+        let denied = world.try_cli(0, &["--macaroon", old, "invoice", "list"]).await;
+        assert!(
+            denied.code == Some(1) && denied.err.contains("rotation of its credential key"),
+            "{denied:?}"
+        );
+    }
+    world.settle_new("after the restore", 400_000, 1).await;
+}

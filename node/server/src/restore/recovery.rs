@@ -41,6 +41,8 @@ pub struct Recovered {
     pub last_copied: LogIndex,
     /// Whether a copy of the Raft log has shown that the backup's definition was not edited.
     pub is_definition_confirmed: bool,
+    /// The number of the newest credential key in any copy of the Raft log.
+    pub newest_key: u32,
     /// The aliases of the front nodes that may have seen later entries than the state has.
     pub incomplete: Vec<String>,
     /// The aliases of the front nodes through which an earlier cluster can still act.
@@ -87,7 +89,7 @@ impl JournalSources<'_> {
         self.require_credential_key(state)?;
 
         let (replayed, last_copied) = ((state.origin(), state.chain_hash()), replay.last_copied());
-        let is_definition_confirmed = replay.is_definition_confirmed();
+        let (is_definition_confirmed, newest_key) = (replay.is_definition_confirmed(), replay.newest_key());
         let (mut unfenced, mut incomplete, mut complete_payers) = (Vec::new(), Vec::new(), BTreeSet::new());
         for front in self.fronts(state).into_values() {
             let mut endpoints = front.endpoints.iter().map(|endpoint| (front.node, endpoint.address.clone()));
@@ -125,6 +127,7 @@ impl JournalSources<'_> {
             replayed,
             last_copied,
             is_definition_confirmed,
+            newest_key,
             incomplete,
             unfenced,
             used_by_running_cluster: fences.used_by_running_cluster,

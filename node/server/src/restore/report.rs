@@ -157,6 +157,15 @@ impl Report<'_> {
 
     fn credential_key(&self) -> String {
         let KeyPhase { number, overlaps, .. } = self.state.credential_key();
+        // This is no error, because stopping the replay is the only way to restore a cluster whose key is lost.
+        if self.recovered.newest_key > number {
+            return format!(
+                "\nWARNING: the cluster had rotated to credential key {}, which this restore lacks, so earlier credentials are \
+                 valid again. Use the recovery file from after that rotation. If it is lost, run `muxcli keys rotate` and \
+                 `muxcli keys finish` before clients can reach the new cluster.\n",
+                self.recovered.newest_key
+            );
+        }
         if number == 0 {
             return String::new();
         }
