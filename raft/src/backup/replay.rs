@@ -10,9 +10,11 @@ use crate::archive::Archive;
 use crate::log_chunk::{CopiedEntry, LogChunk};
 use crate::machine::definition::DefinitionCommand;
 use crate::machine::model::EventKind;
+use crate::machine::sending::SendingCommand;
 use crate::machine::{Command, State};
 use crate::mutant::{Mutant, planted};
-use crate::types::{LogIndex, LogTimeMs};
+use crate::types::{LogIndex, LogTimeMs, NodePubkey};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The entries, by index.
@@ -48,6 +50,7 @@ pub struct LogReplay {
     fork: Option<LogIndex>,
     is_definition_confirmed: bool,
     newest_key: u32,
+    payers: BTreeSet<NodePubkey>,
 }
 
 impl LogReplay {
@@ -65,6 +68,7 @@ impl LogReplay {
             fork: None,
             is_definition_confirmed: false,
             newest_key: 0,
+            payers: BTreeSet::new(),
         })
     }
 
@@ -77,6 +81,9 @@ impl LogReplay {
         if chunk.generation != self.generation {
             let fork = chunk.parent.filter(|(parent, _)| *parent == self.generation).map(|(_, index)| index);
             self.fork = self.fork.into_iter().chain(fork).min();
+            if chunk.generation > self.generation {
+                chunk.entries.iter().for_each(|entry| self.examine(entry));
+            }
             return Ok(());
         }
         if last <= applied {
@@ -84,7 +91,7 @@ impl LogReplay {
         }
         for entry in chunk.entries.iter().filter(|entry| entry.at.index > applied) {
             if self.scratch.put_new(ENTRIES, &entry.at.index.to_be_bytes(), entry)? {
-                self.newest_key = self.newest_key.max(credential_key_of(entry).unwrap_or(0));
+                self.examine(entry);
             }
         }
         if let Some(hash) = chunk.state_hash {
@@ -97,6 +104,23 @@ impl LogReplay {
         Ok(())
     }
 
+    /// Notes what the restore must know about an entry even if it is not replayed.
+    fn examine(&mut self, entry: &CopiedEntry) {
+        let Ok(Some(envelope)) = entry.envelope() else { return };
+        let command = envelope.command.base();
+        if let Command::Definition(definition) = command
+            && let DefinitionCommand::SetCredentialKey(phase) = &**definition
+        {
+            self.newest_key = self.newest_key.max(phase.number);
+        }
+        if let Command::Sending(sending) = command
+            && let SendingCommand::Start { attempt: Ok(request), .. }
+            | SendingCommand::EndAttempt { next: Some(request), .. } = &**sending
+        {
+            self.payers.insert(request.node);
+        }
+    }
+
     /// Returns the last entry that any copy has of this generation, or 0.
     #[must_use]
     pub const fn last_copied(&self) -> LogIndex {
@@ -107,6 +131,12 @@ impl LogReplay {
     #[must_use]
     pub const fn newest_key(&self) -> u32 {
         self.newest_key
+    }
+
+    /// Returns the front nodes that have an outgoing payment in any copied entry, even if the replay stops before it.
+    #[must_use]
+    pub const fn payers(&self) -> &BTreeSet<NodePubkey> {
+        &self.payers
     }
 
     /// Returns whether a copy has shown that the state has the cluster's own definition.
@@ -185,13 +215,6 @@ impl LogReplay {
     }
 }
 
-fn credential_key_of(entry: &CopiedEntry) -> Option<u32> {
-    let envelope = entry.envelope().ok()??;
-    let Command::Definition(command) = envelope.command.base() else { return None };
-    let DefinitionCommand::SetCredentialKey(phase) = &**command else { return None };
-    Some(phase.number)
-}
-
 fn definition_key(index: LogIndex, state_hash: &[u8; 32]) -> Vec<u8> {
     [index.to_be_bytes().as_slice(), state_hash].concat()
 }
@@ -200,8 +223,10 @@ fn definition_key(index: LogIndex, state_hash: &[u8; 32]) -> Vec<u8> {
 mod tests {
     use super::*;
     use crate::archive::MemoryArchive;
-    use crate::machine::LogPosition;
     use crate::machine::definition::{DefinitionRecords, Signed};
+    use crate::machine::sending::{AttemptRequest, AttemptTag, Failure, FailureReason, Outcome};
+    use crate::machine::{Envelope, LogPosition};
+    use crate::types::PaymentHash;
 
     /// Returns the chunks of the blank entries 1 to 8, two in each.
     fn chunks() -> Vec<LogChunk> {
@@ -234,6 +259,24 @@ mod tests {
         assert_eq!(replay(&all, 5).unwrap(), 4);
         let restored = LogChunk { generation: 9, parent: Some((0, 6)), ..all[3].clone() };
         assert_eq!(replay(&[all.clone(), vec![restored]].concat(), u64::MAX).unwrap(), 6);
+    }
+
+    #[test]
+    fn a_paying_node_is_noticed_in_an_entry_that_is_not_replayed_and_in_a_later_generation() {
+        let mut replay = LogReplay::new(&State::default(), None, ReplayLimit::NONE).unwrap();
+        let nodes = [NodePubkey([2; 33]), NodePubkey([3; 33])];
+        for (generation, node) in [0, 9].into_iter().zip(nodes) {
+            let (hash, tag) = (PaymentHash([1; 32]), AttemptTag([1; 16]));
+            let outcome = Outcome::Failed(Failure { reason: FailureReason::NoRoute, detail: String::new() });
+            let next = Some(AttemptRequest { node, tag, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 });
+            let command = Command::Sending(Box::new(SendingCommand::EndAttempt { hash, tag, outcome, next }));
+            let envelope = Envelope { format: command.level(), time_ms: 0, request_id: None, command };
+            let command = Some(postcard::to_stdvec(&envelope).unwrap());
+            let entries = vec![CopiedEntry { at: LogPosition { term: 1, index: 5 }, command }];
+            let chunk = LogChunk { generation, parent: None, entries, state_hash: None, definition: None };
+            replay.add(&chunk, 0).unwrap();
+        }
+        assert_eq!(*replay.payers(), BTreeSet::from(nodes));
     }
 
     #[test]

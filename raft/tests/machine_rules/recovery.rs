@@ -398,6 +398,13 @@ fn a_node_that_a_journal_names_is_known_to_the_restore_but_one_that_is_added_lat
     assert!(new.state.is_known_to_restore(&node(3)) && !new.state.is_known_to_restore(&node(4)));
 }
 
+#[test]
+fn a_node_that_paid_only_in_entries_that_were_not_replayed_counts_as_used_for_sending() {
+    let takeover = Some(Takeover { payers: [node(2)].into(), ..Takeover::default() });
+    let new = Restore { takeover, ..Restore::backup_of(&raised(2)) }.start_unconnected().0;
+    assert!(new.state.has_used_sending() && new.state.nodes_used_for_sending().contains(&node(2)));
+}
+
 /// `MUX_WRITE_FIXTURES=1` writes the files, which must not change once level 12 is released.
 #[test]
 fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {

@@ -105,16 +105,16 @@ impl JournalSources<'_> {
         }
 
         let time = RestoreClock::read(self, state, clock).await;
+        let payers = replay.payers().clone();
         let mut books = RecoveredBooks::after(replay, state);
         let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
-        let (token, unresolved) = (fences.token, fences.unresolved);
-        let signed_nodes = self.definition(state).signed_nodes.clone();
         books.takeover = Some(Takeover {
-            token,
+            token: fences.token,
             unread,
-            unresolved,
+            unresolved: fences.unresolved,
             complete_payers,
-            signed_nodes,
+            signed_nodes: self.definition(state).signed_nodes.clone(),
+            payers,
             ..Takeover::default()
         });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();

@@ -58,7 +58,10 @@ pub(super) struct Sending {
 
 impl Sending {
     pub(super) fn is_empty(&self) -> bool {
-        self.budgets.is_empty() && self.last_sequence == 0 && self.reconciled.is_none()
+        self.budgets.is_empty()
+            && self.last_sequence == 0
+            && self.used_nodes.is_empty()
+            && self.reconciled.is_none()
     }
 
     fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {

@@ -60,6 +60,8 @@ pub struct Takeover {
     pub front_nodes: BTreeSet<NodePubkey>,
     /// The front nodes whose addresses, certificates and macaroon have a valid MAC in the restored state.
     pub signed_nodes: BTreeSet<NodePubkey>,
+    /// The front nodes that have an outgoing payment in any copy of the Raft log. The reconciliation must read them.
+    pub payers: BTreeSet<NodePubkey>,
 }
 
 impl Lineage {
@@ -177,7 +179,8 @@ impl State {
     /// Records a restore of this state. Call it before anything else changes the state.
     #[doc(hidden)]
     pub fn begin_lineage(&mut self, takeover: Takeover) {
-        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes, signed_nodes } = takeover;
+        let Takeover { token, unread, unresolved, mut complete_payers, front_nodes, signed_nodes, payers } =
+            takeover;
         let origin = self.origin();
         let is_reconciled = !self.needs_payment_reconciliation();
         let has_signed_tags = self.feature_level() >= level::LINEAGE
@@ -199,6 +202,7 @@ impl State {
             original_events: former.original_events,
         };
         self.check_paths_except(&signed_nodes);
+        self.sending.note_used_nodes(payers);
         self.sending.distrust_missing_records();
         self.raise_feature_level(&mut ApplyEffects::default(), level::LINEAGE.max(self.feature_level()));
     }

@@ -11,10 +11,16 @@ use crate::machine::reply::{Reply, invalid};
 use crate::machine::restoring::RestoreStatus;
 use crate::machine::shared::CopyOnWrite;
 use crate::types::NodePubkey;
+use std::collections::BTreeSet;
 
 impl Sending {
     pub(super) fn needs_payment_reconciliation(&self, restored: Option<&RestoreStatus>) -> bool {
         restored.is_some_and(|restored| self.reconciled != Some(restored.at))
+    }
+
+    /// Records nodes whose attempts may be only in entries that the restore did not replay.
+    pub(in crate::machine) fn note_used_nodes(&mut self, mut nodes: BTreeSet<NodePubkey>) {
+        self.used_nodes.append(&mut nodes);
     }
 
     /// Keeps a missing record from failing an open attempt. It may have succeeded, and been deleted since.
