@@ -66,6 +66,13 @@ impl Effective {
         self.are_payers_configured && !(state.lacks_only_signed_payments() && unread.any(is_unknown))
     }
 
+    /// Returns whether the restore has the payments of every node, so that no operator must check the list of payers. That
+    /// list may be outdated, or another replica may have had a longer one.
+    pub fn has_all_payments(&self, state: &State) -> bool {
+        let mut nodes = state.front_nodes().map(|front| &front.node).chain(self.fronts.keys());
+        self.knows_all_payers(state) && nodes.all(|node| state.has_all_payments_of(node))
+    }
+
     pub fn may_pay(&self, node: &NodePubkey) -> bool {
         self.paying.get(node).is_some_and(|paying| paying.is_on)
     }

@@ -14,7 +14,7 @@ use mux_raft::types::NodePubkey;
 use muxd_front_node::join::{JoinEndpoint, JoinFile};
 use muxd_front_node::{CertificateSource, EndpointConfig, FrontNodeConfig, NodeKind};
 use muxd_lightning::keys::Network;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const NODE: NodePubkey = NodePubkey([2; 33]);
@@ -208,6 +208,19 @@ fn a_restore_knows_all_payers_only_if_the_configuration_lists_them_and_the_raft_
     }
     grant_bob(&replica, &replica.definition);
     assert!(!knows_all(&replica));
+}
+
+#[test]
+fn a_restore_trusts_the_configured_payers_by_itself_only_if_it_has_the_payments_of_the_other_nodes_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let replica = Replica::new(with_alice(dir.path(), &certificate(), true, false));
+    let policy = FrontNodePolicy { scid: 2, ..POLICY };
+    replica.run(Command::PutFrontNode { node: BOB, alias: "bob".into(), policy });
+    for (complete_payers, has_all) in [(BTreeSet::from([NODE]), false), ([NODE, BOB].into(), true)] {
+        let mut state = replica.read(|_, state| state.clone());
+        state.begin_lineage(Takeover { complete_payers, ..Takeover::default() });
+        assert_eq!(replica.definition.refresh(&state).has_all_payments(&state), has_all);
+    }
 }
 
 #[test]

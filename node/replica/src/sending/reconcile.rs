@@ -52,10 +52,10 @@ impl Sender {
         let is_safe = |paying: &PayingNodes| {
             let is_complete =
                 |node| self.read(|state| state.has_all_payments_of(node)) && paying.is_behind_fence(node);
-            let nodes = self.nodes_to_read(paying);
+            let (nodes, effective) = (self.nodes_to_read(paying), paying.effective());
             !nodes.is_empty()
                 && nodes.iter().all(is_complete)
-                && self.require_all_read(paying, &nodes, &[]).is_ok()
+                && self.read(|state| effective.has_all_payments(state))
         };
         if is_due
             && self.nodes().is_some_and(is_safe)

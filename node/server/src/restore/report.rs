@@ -234,8 +234,7 @@ impl Report<'_> {
         let paying = definition.possible_payers();
         let used =
             self.state.nodes_used_for_sending().iter().filter(|node| self.state.front_node(node).is_some());
-        let knows_all = definition.knows_all_payers(self.state);
-        let is_automatic = knows_all
+        let is_automatic = definition.has_all_payments(self.state)
             && paying
                 .iter()
                 .all(|node| definition.fronts.get(node).is_some_and(|front| front.endpoints.len() == 1))
@@ -243,7 +242,7 @@ impl Report<'_> {
         if is_automatic {
             return "Sending resumes by itself about two minutes after the start.\n".into();
         }
-        let (check, flag) = if knows_all {
+        let (check, flag) = if definition.knows_all_payers(self.state) {
             ("Make sure that `muxcli payment status` lists every node that has paid, and run", "")
         } else {
             (
