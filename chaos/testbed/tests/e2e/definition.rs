@@ -328,7 +328,7 @@ async fn slow_joining_a_node_that_the_restore_did_not_know_does_not_hide_its_gap
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "restarts and restores a cluster; the stage `long-tests` runs it"]
 async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_signed_or_confirmed() {
-    const REFUSED: &str = "in a directory of `muxd setup`";
+    const REFUSED: &str = "the restore did not contact bob";
     let mut world = start(NodeSource::Blocks, |options| {
         (options.replicas, options.lnds, options.spare_lnds, options.paying_nodes) = (1, 2, 1, false);
         options.start_as.feature_level_max = Some(12);
@@ -360,9 +360,15 @@ async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_sign
     .await;
     kill_all(&mut world).await;
     let drill = world.cluster.restore_from_file(&signed, &["--dry-run"]).await.unwrap();
-    assert!(drill.out.contains("GAP bob") && !drill.out.contains(REFUSED), "{drill:?}");
+    let has_reached_both = |report: &str| report.matches("has no proxy with a journal").count() == 2;
+    assert!(has_reached_both(&drill.out) && !drill.out.contains(REFUSED), "{drill:?}");
 
     world.step("nothing tells an older backup from a forged one, so the operator confirms the node");
+    let drill = world.cluster.restore_from_file(&unsigned, &["--dry-run"]).await.unwrap();
+    assert!(drill.out.contains(REFUSED) && drill.out.contains("with --join"), "{drill:?}");
+    let join = join_file(&world, BOB, false);
+    let drill = world.cluster.restore_from_file(&unsigned, &["--dry-run", "--join", &join]).await.unwrap();
+    assert!(has_reached_both(&drill.out), "{drill:?}");
     let restored = world.cluster.restore_from_file(&unsigned, &[]).await.unwrap();
     assert!(restored.code == Some(3) && restored.out.contains(REFUSED), "{restored:?}");
     world.cluster.start_restored().unwrap();

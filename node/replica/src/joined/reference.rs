@@ -107,7 +107,7 @@ pub fn added_path(file: &Path) -> PathBuf {
 }
 
 /// Returns the file of an [`added_path`].
-pub(crate) fn added_file(path: &Path) -> Option<&Path> {
+pub fn added_file(path: &Path) -> Option<&Path> {
     path.as_os_str().as_bytes().strip_prefix(ADDED.as_bytes()).map(|file| Path::new(OsStr::from_bytes(file)))
 }
 

@@ -14,6 +14,7 @@ use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::config::Security;
 use muxd_replica::credentials::Keyring;
 use muxd_replica::definition::{Definition, Effective, Vetting};
+use muxd_replica::joined::reference::added_file;
 use muxd_replica::link::{KnownHtlcs, LinksConfig, gap_cause, gap_matters, is_late_bootstrap, is_provable};
 use muxd_replica::macaroon::Bakery;
 use muxd_replica::sending::GuardedNet;
@@ -103,6 +104,19 @@ impl JournalSources<'_> {
             GuardedNet::new(Arc::clone(&self.net), &local, Bakery::new(self.keys))
                 .with_keyring(self.keyring.clone()),
         )
+    }
+
+    /// Returns the aliases of the nodes whose macaroon is withheld, because nothing vouches for their address in the backup.
+    pub(super) async fn unconfirmed_nodes(&self, state: &State) -> Vec<String> {
+        let (net, mut aliases) = (self.guarded_net(), Vec::new());
+        for front in self.fronts(state).into_values() {
+            if added_file(&front.macaroon).is_some()
+                && net.macaroon(&front.macaroon).await.is_err_and(|error| error.kind() == GuardedNet::REFUSED)
+            {
+                aliases.push(front.alias);
+            }
+        }
+        aliases
     }
 
     pub(super) fn dialer(&self, front: &FrontNodeConfig, endpoint: &EndpointConfig) -> Dialer {

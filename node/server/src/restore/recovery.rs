@@ -47,6 +47,8 @@ pub struct Recovered {
     pub incomplete: Vec<String>,
     /// The aliases of the front nodes through which an earlier cluster can still act.
     pub unfenced: Vec<String>,
+    /// The aliases of the front nodes that were not contacted, because their address in the backup may be forged.
+    pub unconfirmed: Vec<String>,
     /// The alias of a front node that a cluster with a quorum uses.
     pub used_by_running_cluster: Option<String>,
     pub has_later_generation: bool,
@@ -130,6 +132,7 @@ impl JournalSources<'_> {
             newest_key,
             incomplete,
             unfenced,
+            unconfirmed: self.unconfirmed_nodes(state).await,
             used_by_running_cluster: fences.used_by_running_cluster,
             has_later_generation: fences.has_later_generation,
             clocks: time.finish(state),

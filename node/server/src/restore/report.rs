@@ -36,6 +36,7 @@ impl Report<'_> {
             self.fences(),
             self.credential_key(),
             if is_dry_run { String::new() } else { self.next_steps() },
+            unconfirmed(&self.recovered.unconfirmed),
             gaps(self.state),
         ]
         .concat()
@@ -295,6 +296,21 @@ fn section<'a>(title: &str, advice: &str, hashes: impl Iterator<Item = &'a Payme
     } else {
         format!("\n{title}: {}. {advice}\n{}", lines.len(), lines.concat())
     }
+}
+
+/// Explains the gaps of nodes that are up. The running cluster could read their receipts later, but not their Raft log.
+fn unconfirmed(aliases: &[String]) -> String {
+    if aliases.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nWARNING: the restore did not contact {}: the backup has no valid MAC for the address, as is usual before version \
+         0.9.0, and the macaroon is too broad to risk. To avoid this gap, repeat the restore before you start a replica, and \
+         describe each such node yourself: with --join and its join file, or with a [[front_nodes]] block in --config. \
+         Otherwise the new cluster has no link to the node, whose pending HTLCs can expire, until you repeat its `muxcli \
+         front-node add` with --config.\n",
+        line(&aliases.join(", "))
+    )
 }
 
 fn gaps(state: &State) -> String {
