@@ -207,8 +207,8 @@ impl Sender {
 /// The error for every answer that a restore makes uncertain.
 pub fn not_reconciled() -> SendError {
     SendError::Unavailable(
-        "the cluster was restored from a backup, which may lack payments: wait two minutes for the reconciliation, and \
-         then run `muxcli payment reconcile`"
+        "the cluster was restored from a backup, which may lack payments: run `muxcli payment reconcile`, unless the \
+         restore's report says that sending resumes by itself"
             .into(),
     )
 }

@@ -262,7 +262,8 @@ async fn a_reconciliation_needs_every_node_that_may_have_been_set_up_for_sending
     kill_all(&mut world).await;
     restore(&mut world, &backup, 0, &[]).await;
     world.cluster.wait_ready(SOON).await.unwrap();
-    world.cli(0, &["front-node", "join", &join_file(&world, ALICE, true)]).await;
+    let joined = world.try_cli(0, &["front-node", "join", &join_file(&world, ALICE, true)]).await;
+    assert!(joined.done() && joined.err.contains("run `muxcli payment reconcile`"), "{joined:?}");
     // A reconciliation that has all its nodes then fails at once, instead of waiting for the fence.
     world.cluster.lnds[ALICE].process.kill().await.unwrap();
     let command = ["payment", "reconcile", "--former-replicas-stopped"];

@@ -19,6 +19,7 @@ use muxd_replica::audit;
 use muxd_replica::config::FrontNode;
 use muxd_replica::definition::{JoinRequest, PAYERS_ARE_LISTED};
 use muxd_replica::joined::{JoinedMacaroons, reference};
+use muxd_replica::sending::not_reconciled;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -117,6 +118,9 @@ pub(in crate::handlers) async fn join(
         _ if has_paying && !sending => Some(format!(
             "sending through {alias} stays off until you run `muxcli front-node sending {alias} on`"
         )),
+        _ if sending && context.sender.needs_reconciliation() => {
+            Some(format!("no payment can start yet, because {}", not_reconciled()))
+        }
         _ => None,
     };
     Ok(Response::new(JoinFrontNodeResponse {
