@@ -1,5 +1,6 @@
 """Losing a majority of the volumes or a whole region, and restoring the cluster as the manual describes."""
 
+import contextlib
 import json
 from datetime import UTC, datetime
 
@@ -133,7 +134,11 @@ def test_lost_region_is_restored_from_s3_and_its_returning_node_completes_the_bo
 
     region.lnd_namespace.wait_ready("alice-0")
     restored.wait_healthy()
-    until("the gap has ended", lambda: restored.muxcli("status")["restoration"]["gaps"] == [])
+    # The assertion shows the cause of a gap that stays.
+    with contextlib.suppress(TimeoutError):
+        until("the gap has ended", lambda: restored.muxcli("status")["restoration"]["gaps"] == [])
+    restoration = restored.muxcli("status")["restoration"]
+    assert not restoration["gaps"], json.dumps(restoration)
     assert show(restored, paid, "settle_index") == indexes
     assert_refused(restored, paid, ["alice"])
     region.pay(unpaid["payment_request"], ["alice"])
