@@ -5523,13 +5523,13 @@ pub struct SetSendingRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetSendingResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReconcileSkippingNodesRequest {
+pub struct ReconcileNamedPayersRequest {
     /// Confirms that no replica of the original cluster can still reach a front node.
     #[prost(bool, tag = "1")]
     pub former_replicas_stopped: bool,
-    /// The nodes that have not paid since the backup or are lost for good, by the names in that error.
+    /// Every node that has had the right to pay since the backup, by alias or public key in hexadecimal.
     #[prost(string, repeated, tag = "2")]
-    pub skipped_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub payers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated client implementations.
 pub mod definition_service_client {
@@ -5734,22 +5734,22 @@ pub mod definition_service_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
-        /// Like `SendingService.ReconcilePayments`, which fails while a node without a paying macaroon may have been set up for
-        /// sending after the backup. Requires the budget admin macaroon.
-        pub async fn reconcile_skipping_nodes(
+        /// Like `SendingService.ReconcilePayments`, which fails unless the configuration lists the paying nodes. Requires the
+        /// budget admin macaroon.
+        pub async fn reconcile_named_payers(
             &mut self,
-            request: impl tonic::IntoRequest<super::ReconcileSkippingNodesRequest>,
+            request: impl tonic::IntoRequest<super::ReconcileNamedPayersRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReconcilePaymentsResponse>,
             tonic::Status,
         > {
             let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.DefinitionService/ReconcileSkippingNodes",
+                "/mux.v1.DefinitionService/ReconcileNamedPayers",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(
-                    GrpcMethod::new("mux.v1.DefinitionService", "ReconcileSkippingNodes"),
+                    GrpcMethod::new("mux.v1.DefinitionService", "ReconcileNamedPayers"),
                 );
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
@@ -5819,11 +5819,11 @@ pub mod definition_service_server {
             tonic::Response<super::AddFrontNodeResponse>,
             tonic::Status,
         >;
-        /// Like `SendingService.ReconcilePayments`, which fails while a node without a paying macaroon may have been set up for
-        /// sending after the backup. Requires the budget admin macaroon.
-        async fn reconcile_skipping_nodes(
+        /// Like `SendingService.ReconcilePayments`, which fails unless the configuration lists the paying nodes. Requires the
+        /// budget admin macaroon.
+        async fn reconcile_named_payers(
             &self,
-            request: tonic::Request<super::ReconcileSkippingNodesRequest>,
+            request: tonic::Request<super::ReconcileNamedPayersRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReconcilePaymentsResponse>,
             tonic::Status,
@@ -5942,11 +5942,11 @@ pub mod definition_service_server {
                     crate::rpc::IncomingCall::new(req, encodings, limits)
                         .unary(&self.inner, |service, request| T::add_front_node_as_budget_admin(service, request))
                 }
-                "/mux.v1.DefinitionService/ReconcileSkippingNodes" => {
+                "/mux.v1.DefinitionService/ReconcileNamedPayers" => {
                     let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
                     crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::reconcile_skipping_nodes(service, request))
+                        .unary(&self.inner, |service, request| T::reconcile_named_payers(service, request))
                 }
                 _ => {
                     Box::pin(async move {
@@ -7571,6 +7571,9 @@ pub struct GetCertificatesRequest {
     /// Random bytes, which the report repeats.
     #[prost(bytes = "bytes", tag = "2")]
     pub nonce: ::prost::bytes::Bytes,
+    /// Whether to connect to the front nodes, and fill `endpoints` in the report.
+    #[prost(bool, tag = "3")]
+    pub check_endpoints: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetCertificatesResponse {
@@ -7617,6 +7620,21 @@ pub struct CertificateReport {
     /// A new secp256k1 public key, to which the next order can encrypt `credential_keys`.
     #[prost(bytes = "bytes", tag = "20")]
     pub one_time_key: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "21")]
+    pub endpoints: ::prost::alloc::vec::Vec<EndpointClientCas>,
+}
+/// The CAs from which an endpoint of a front node accepts client certificates.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndpointClientCas {
+    /// The node's alias and the address.
+    #[prost(string, tag = "1")]
+    pub endpoint: ::prost::alloc::string::String,
+    /// Whether the TLS handshake succeeded.
+    #[prost(bool, tag = "2")]
+    pub is_reached: bool,
+    /// The common names of the CAs. Empty if the endpoint requires no certificate.
+    #[prost(string, repeated, tag = "3")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallCertificatesRequest {
