@@ -1,9 +1,12 @@
 """Runs kubectl against one explicitly named cluster."""
 
 import base64
+import contextlib
 import json
 import os
-from collections.abc import Mapping
+import re
+import subprocess
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -44,6 +47,19 @@ class Kubectl:
 
     def secret_value(self, name: str, key: str) -> bytes:
         return base64.b64decode(self.get("secret", name)["data"][key])
+
+    @contextlib.contextmanager
+    def port_forward(self, target: str, port: int) -> Iterator[str]:
+        """Forwards a free port on loopback during the block, and yields its address."""
+        command = ["kubectl", *self.flags, "port-forward", "--address=127.0.0.1", target, f":{port}"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, env=self.environment, text=True) as process:
+            try:
+                first_line = process.stdout.readline() if process.stdout else ""
+                if not (found := re.search(r"127\.0\.0\.1:(\d+)", first_line)):
+                    raise RuntimeError(f"kubectl did not forward a port to {target}: {first_line}")
+                yield f"localhost:{found[1]}"
+            finally:
+                process.kill()
 
 
 def is_ready(pod_or_node: Manifest) -> bool:
