@@ -78,13 +78,13 @@ impl Lnd {
 /// Returns the permission for every call of a replica, in the syntax of `lncli bakemacaroon`.
 pub fn calls() -> BTreeSet<String> {
     let services = [
-        ("self.lightning.clone()", "lnrpc.Lightning"),
+        ("self.lightning()", "lnrpc.Lightning"),
         ("LightningClient::with_interceptor", "lnrpc.Lightning"),
-        ("self.router.clone()", "routerrpc.Router"),
-        ("self.chain.clone()", "chainrpc.ChainNotifier"),
+        ("RouterClient::new", "routerrpc.Router"),
+        ("ChainNotifierClient::new", "chainrpc.ChainNotifier"),
         ("self.chain_kit()", "chainrpc.ChainKit"),
-        ("self.state.clone()", FREE),
-        ("self.seat.clone()", SHARED),
+        ("StateClient::new", FREE),
+        ("SeatServiceClient::new", SHARED),
     ];
     let mut calls: BTreeSet<_> = GRAPH_CALLS
         .iter()
