@@ -49,6 +49,19 @@ pub enum MemberChange {
     },
 }
 
+impl std::fmt::Display for MemberChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::AddLearner { id, address } => write!(f, "add replica {id} at {address}"),
+            Self::Promote { id } => write!(f, "promote replica {id}"),
+            Self::Remove { id, force } => write!(f, "remove replica {id}, force {force}"),
+            Self::Want { names, force } => {
+                write!(f, "set the desired members to {}, force {force}", mux_raft_io::list(names.values()))
+            }
+        }
+    }
+}
+
 /// The result of a membership change that succeeded or was already in effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberChanged {

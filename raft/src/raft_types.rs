@@ -35,6 +35,11 @@ pub(crate) fn position(id: LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
 }
 
+/// Formats a log id for a log field, which is omitted if there is none.
+pub(crate) fn log_field(id: Option<LogId>) -> Option<String> {
+    id.map(|id| position(id).to_string())
+}
+
 /// Builds a vote for a replica. `committed` means that a quorum granted it.
 pub(crate) fn vote(term: u64, replica: u64, committed: bool) -> Vote {
     Vote { leader_id: leader_id_std::LeaderId { term, voted_for: replica }, committed }

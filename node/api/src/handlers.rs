@@ -9,6 +9,7 @@
 mod add_invoice;
 mod addresses;
 mod applications;
+mod audit_detail;
 mod backup;
 mod books;
 mod cancel_invoice;

@@ -1,11 +1,13 @@
 //! The log output: its configuration, filter and format.
 
 mod filter;
+mod harmless;
 mod moved;
 mod repeats;
 
 pub use crate::output::AUDIT;
 pub use filter::{check_filter, filter_of_environment, filter_warning};
+pub use mux_raft_io::list;
 
 use crate::output::{self, Priority};
 use anyhow::Context as _;
@@ -141,35 +143,74 @@ mod tests {
         }
     }
 
-    /// The arguments of each logging macro in a source file.
-    fn lines(source: &str) -> impl Iterator<Item = &str> {
-        let macros = ["error!(", "warn!(", "info!(", "debug!(", "debug_span!(", "info_span!("];
-        macros.into_iter().flat_map(move |name| {
-            let called = source.split(name).skip(1);
-            called.map(|rest| rest.split_once(");").map_or(rest, |(arguments, _)| arguments))
-        })
+    /// The macros that write at the default log level.
+    const SHOWN: [&str; 5] = ["error!(", "warn!(", "info!(", "info_span!(", "trace_step!("];
+
+    /// Returns the text up to the parenthesis that closes a macro call.
+    fn arguments(rest: &str) -> &str {
+        let (mut depth, mut is_text, mut is_escaped) = (1, false, false);
+        let end = rest.find(|c: char| {
+            is_text ^= c == '"' && !is_escaped;
+            is_escaped = c == '\\' && !is_escaped;
+            if !is_text {
+                depth += i32::from(c == '(') - i32::from(c == ')');
+            }
+            depth == 0
+        });
+        &rest[..end.unwrap_or(rest.len())]
+    }
+
+    /// Returns the file and the arguments of each call of these macros.
+    fn calls(macros: &[&str]) -> Vec<(PathBuf, String)> {
+        let own = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let (mut files, mut calls) = (Vec::new(), Vec::new());
+        for folder in ["..", "../../raft/src", "../../raft/io/src"] {
+            sources(&own.join(folder), &mut files);
+        }
+        for path in files.iter().filter(|path| !path.ends_with("src/logs.rs")) {
+            let source = std::fs::read_to_string(path).unwrap();
+            for name in macros {
+                calls.extend(
+                    source.split(*name).skip(1).map(|rest| (path.clone(), arguments(rest).to_owned())),
+                );
+            }
+        }
+        assert!(
+            calls.len() > 50,
+            "the source scan found only {} calls, so it is probably broken",
+            calls.len()
+        );
+        calls
+    }
+
+    fn fields(arguments: &str) -> impl Iterator<Item = &str> {
+        arguments.split('"').step_by(2).flat_map(|outside| outside.split(',')).map(str::trim)
+    }
+
+    fn uses_debug(arguments: &str) -> bool {
+        arguments.contains("?}")
+            || arguments.contains("field::debug")
+            || fields(arguments).any(|field| field.starts_with('?') || field.contains("= ?"))
     }
 
     #[test]
     fn log_fields_have_consistent_names_across_the_sources() {
-        let own = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let mut files = Vec::new();
-        sources(&own.join(".."), &mut files);
-        sources(&own.join("../../raft/src"), &mut files);
-        sources(&own.join("../../raft/io/src"), &mut files);
-        let mut seen = 0;
-        for path in files.iter().filter(|path| !path.ends_with("src/logs.rs")) {
-            let source = std::fs::read_to_string(path).unwrap();
-            for line in lines(&source) {
-                seen += 1;
-                let fields = line.split('"').step_by(2).flat_map(|outside| outside.split(','));
-                for field in fields.map(|field| field.trim().trim_start_matches(['%', '?'])) {
-                    let name = field.split_once(" = ").map_or(field, |(name, _)| name);
-                    let wrong = NAMES.iter().find(|(wrong, _)| *wrong == name);
-                    assert!(wrong.is_none(), "{path:?}: {wrong:?} in {line}");
-                }
+        for (path, line) in calls(&[&SHOWN[..], &["debug!(", "debug_span!("][..]].concat()) {
+            for field in fields(&line).map(|field| field.trim_start_matches(['%', '?'])) {
+                let name = field.split_once(" = ").map_or(field, |(name, _)| name);
+                let wrong = NAMES.iter().find(|(wrong, _)| *wrong == name);
+                assert!(wrong.is_none(), "{path:?}: {wrong:?} in {line}");
             }
         }
-        assert!(seen > 50, "the source scan found only {seen} matches, so it is probably broken");
+    }
+
+    #[test]
+    fn no_log_line_at_level_info_or_above_formats_a_value_with_debug() {
+        for wrong in [r#"?leader, "a")"#, r#"a = f(), last = ?id, "a")"#, r#""a) {id:?}")"#] {
+            assert!(uses_debug(arguments(wrong)), "{wrong}");
+        }
+        assert!(!uses_debug(arguments(r#"%error, "a, ?"), debug!(a, ?id)"#)));
+        let wrong: Vec<_> = calls(&SHOWN).into_iter().filter(|(_, line)| uses_debug(line)).collect();
+        assert!(wrong.is_empty(), "use `%`, `list`, or a plain `Option`, which omits the field: {wrong:#?}");
     }
 }

@@ -103,7 +103,8 @@ impl FrontNodeClocks {
             if blind_since.take_if(|since| now >= *since + MAJORITY_WAIT).is_some() {
                 let outcome = self.consensus.transfer_leader(successor).await;
                 tracing::warn!(
-                    ?outcome,
+                    outcome = outcome
+                        .map_or_else(|error| error.to_string(), |id| format!("replica {id} is the leader")),
                     "transferring leadership, because no front node can tell this replica the time"
                 );
             }

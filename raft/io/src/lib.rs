@@ -2,13 +2,14 @@
 //!
 //! * `inbound`: connection limits and idle timeouts. `tls_listener`: accepts TLS connections.
 //! * `channel`: a gRPC connection that a simulation can replace. `tls_paths`: a replica's certificate files.
-//! * [`text_file`]: decoding of UTF-8 and UTF-16 text files.
+//! * [`text_file`]: decoding of UTF-8 and UTF-16 text files. `listing`: lists in the log output.
 //!
 //! This crate is internal. `mux_raft` re-exports its items under their stable paths, and a log filter for `mux_raft`
 //! includes it.
 
 mod channel;
 mod inbound;
+mod listing;
 pub mod text_file;
 mod tls_listener;
 mod tls_paths;
@@ -17,5 +18,6 @@ pub use channel::{ChannelError, PeerChannel};
 pub use inbound::{
     ConnectionLimiter, InFlightCallGuard, InFlightCalls, InboundConnection, InboundConnectionInfo,
 };
+pub use listing::list;
 pub use tls_listener::{ServerTls, tls_incoming, tls_incoming_until};
 pub use tls_paths::TlsPaths;

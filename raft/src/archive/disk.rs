@@ -116,7 +116,7 @@ impl DiskArchive {
         let store = ArchiveDatabase::open(dir, cluster_id).map_err(failed)?;
         let (bounds, first) = ends_of(&store).map_err(failed)?;
         let filter = KeyFilter::new(store.read().and_then(|reader| reader.channels()).map_err(failed)?);
-        tracing::info!(first, end = bounds.end().0, took = ?started.elapsed(), "opened the archive");
+        tracing::info!(first, end = bounds.end().0, took = %format!("{}ms", started.elapsed().as_millis()), "opened the archive");
         let shared = Arc::new(SharedArchiveState::new(store, WriteQueue::new(bounds, first, filter), latch));
         let unusable = |error: &dyn std::fmt::Display| ArchiveOpenError::Unusable(error.to_string());
         shared.export();

@@ -7,7 +7,7 @@ use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::machine::LogPosition;
 use crate::mutant::{Mutant, planted};
-use crate::raft_types::{Entry, LogId, TypeConfig, Vote, position};
+use crate::raft_types::{Entry, LogId, TypeConfig, Vote, log_field, position};
 use crate::store::{EngineError, Mark, OpenEngine, Record, StoreOwner};
 use crate::types::{LogIndex, StoreId};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -59,7 +59,7 @@ impl LogStore {
         let id = StoreId(loaded.store_id);
         let (memory, garbage) =
             InMemoryLog::load(loaded).map_err(|error| EngineError::Damaged(error.to_string()))?;
-        tracing::info!(store = %id, last = ?memory.last(), purged = ?memory.purged, "opened the Raft log");
+        tracing::info!(store = %id, last = log_field(memory.last()), purged = log_field(memory.purged), "opened the Raft log");
         let ((jobs, receiver), urgent) = (mpsc::channel(QUEUE_CAPACITY), PendingMetadataWrites::default());
         let (queue, place) = ((receiver, urgent.clone()), (latch, dir.to_path_buf()));
         let writer = LogWriter::new(engine, queue, garbage, place, blocking.clone()).run();

@@ -7,7 +7,7 @@ use crate::codec::{CodecError, wire};
 use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
-use crate::raft_types::TypeConfig;
+use crate::raft_types::{TypeConfig, log_field};
 use crate::snapshot::{Raft, Snapshot};
 use crate::snapshot::{SnapshotDirectory, SnapshotError};
 use crate::types::ReplicaId;
@@ -236,7 +236,7 @@ impl RaftTransport for RaftService {
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| refused(source, error))?;
         fault::point("install.received");
-        tracing::info!(last = ?meta.last_log_id, from = source, "received a snapshot");
+        tracing::info!(last = log_field(meta.last_log_id), from = source, "received a snapshot");
         let members = meta.last_membership.membership();
         let address = |id: ReplicaId| members.get_node(&id).map(|node| (id, node.addr.clone()));
         // Try the sender's advertised address first: the snapshot may predate the sender's membership, and all members

@@ -64,8 +64,9 @@ const LIST_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The outcome of one attempt to make a membership change on the leader.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub(crate) enum ChangeOutcome {
+    #[display("done")]
     Made(MemberChanged),
     Failed(MemberError),
     /// Nothing was changed. Retry on the current leader.
@@ -194,11 +195,16 @@ impl Membership {
     pub(crate) async fn change_here(&self, change: &MemberChange) -> ChangeOutcome {
         match self.make(change).await {
             Ok(changed) => {
-                tracing::info!(?change, warnings = ?changed.warnings, "membership changed");
+                let warnings = mux_raft_io::list(&changed.warnings);
+                tracing::info!(change = change.to_string(), warnings, "membership changed");
                 ChangeOutcome::Made(changed)
             }
             Err(outcome) => {
-                tracing::info!(?change, ?outcome, "a membership change did not complete");
+                tracing::info!(
+                    change = change.to_string(),
+                    outcome = outcome.to_string(),
+                    "a membership change did not complete"
+                );
                 outcome
             }
         }
@@ -459,7 +465,9 @@ async fn bounded<T>(change: impl Future<Output = WriteResult<T>>) -> Result<(), 
 
 fn failed(error: ClientWriteError<TypeConfig>) -> ChangeOutcome {
     match error {
-        ClientWriteError::LogEntryDiscarded(_) => ProposeError::Unknown(error.to_string()).into(),
+        ClientWriteError::LogEntryDiscarded(_) => {
+            ProposeError::Unknown("the leader changed before the change was committed".into()).into()
+        }
         ClientWriteError::ForwardToLeader(_) => ChangeOutcome::NotLeader("leadership is moving".into()),
         ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),

@@ -47,6 +47,19 @@ pub(crate) enum ProposalOutcome {
     Unknown(String),
 }
 
+impl std::fmt::Display for ProposalOutcome {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Committed(Committed { reply: crate::machine::Reply::Rejected(why), .. }) => {
+                write!(f, "rejected: {why}")
+            }
+            Self::Committed(_) => f.write_str("committed"),
+            Self::NotLeader { reason, .. } | Self::Refused(reason) => write!(f, "not proposed: {reason}"),
+            Self::Unknown(reason) => write!(f, "outcome unknown: {reason}"),
+        }
+    }
+}
+
 /// A guard that counts a proposal as in flight until it is dropped, including on cancellation.
 struct PendingProposal(metrics::Gauge);
 

@@ -182,7 +182,8 @@ pub(super) fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
         let changed = *current != status;
         if changed {
             if current.leader != status.leader {
-                tracing::info!(term = status.term, leader = ?status.leader, "the leader changed");
+                let unknown = if status.leader.is_none() { ": no leader is known" } else { "" };
+                tracing::info!(term = status.term, leader = status.leader, "the leader changed{unknown}");
                 metrics::counter!("mux_raft_leader_changes_total").increment(1);
             }
             // Count each new term as one election, except for the first term seen after startup.

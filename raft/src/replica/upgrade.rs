@@ -137,7 +137,7 @@ async fn enrol(proposer: &Proposer, answers: &VersionReports) -> usize {
         lacking += 1;
         let deadline = Instant::now() + proposer.local.timing.propose;
         let attempt = proposer.propose_here(&Command::EnrolStore { replica, store }, None, deadline).await;
-        tracing::info!(replica, %store, ?attempt, "registering the id of a replica's data directory in the Raft log");
+        tracing::info!(replica, %store, attempt = attempt.to_string(), "registering the id of a replica's data directory in the Raft log");
     }
     lacking
 }

@@ -7,6 +7,7 @@ use crate::machine::model::{DetailsCause, Event, EventKind, FailReason, InvoiceS
 use crate::machine::{Alarm, State};
 use crate::raft_types::LogId;
 use crate::types::CircuitKey;
+use mux_raft_io::list;
 
 /// Maximum number of HTLCs listed in the log line of a decision. The size of the set is always logged.
 const KEYS_LOGGED_MAX: usize = 8;
@@ -40,12 +41,12 @@ pub(super) fn log_changes(at: LogId, leads: bool, changes: &[Event], decided: Ve
                 let SettledSetSummary { parts, keys } = decided.next().unwrap_or_default();
                 if leads {
                     tracing::info!(
-                        payment_hash = %hash, circuit_key = ?keys, parts, %set_id, amount_msat = amount_msat.0,
+                        payment_hash = %hash, circuit_key = %list(&keys), parts, %set_id, amount_msat = amount_msat.0,
                         term, index, "payment settles: the decision is committed to the Raft log"
                     );
                 } else {
                     tracing::debug!(
-                        payment_hash = %hash, circuit_key = ?keys, parts, %set_id, amount_msat = amount_msat.0,
+                        payment_hash = %hash, circuit_key = %list(&keys), parts, %set_id, amount_msat = amount_msat.0,
                         term, index, "payment settles"
                     );
                 }

@@ -8,7 +8,7 @@ use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::machine::{ApplyOutcome, ArchiveTip, ArchiveUnreadable, Command, Envelope, FatalApply, State};
 use crate::mutant::{Mutant, planted};
-use crate::raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
+use crate::raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, log_field, position};
 use crate::snapshot::Snapshot;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -334,7 +334,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
                 .record(started.elapsed().as_secs_f64());
             #[allow(clippy::cast_precision_loss, reason = "a gauge is a float")]
             metrics::gauge!("mux_snapshot_bytes").set(bytes as f64);
-            tracing::info!(last = ?meta.last_log_id, bytes, "created a snapshot");
+            tracing::info!(last = log_field(meta.last_log_id), bytes, "created a snapshot");
             Ok(Snapshot { meta, snapshot })
         });
         built.await.map_err(io::Error::other)?

@@ -45,9 +45,7 @@ async fn drain_the_leader(lnd_proxies: bool) {
     assert!(status.success(), "{status}");
 
     let log = std::fs::read_to_string(world.cluster.replicas[leader].process.log()).unwrap();
-    // openraft logs this error when a task is cancelled while it reads the Raft state.
-    let is_error = |line: &&str| line.contains("ERROR") && !line.contains("to-Raft tx send error");
-    let errors: Vec<_> = log.lines().filter(is_error).collect();
+    let errors: Vec<_> = log.lines().filter(|line| line.contains("ERROR")).collect();
     assert!(errors.is_empty(), "a graceful shutdown logs no errors: {errors:#?}");
 
     world.step("its readiness probe reported the drain before the replica exited");
@@ -64,6 +62,7 @@ async fn drain_the_leader(lnd_proxies: bool) {
     load.stop().await;
     world.cluster.restart_replica(leader).unwrap();
     world.wait_members(leader, 3).await;
+    world.assert_readable_logs();
     world.check_ledger().await;
 }
 

@@ -245,6 +245,7 @@ async fn a_long_lnd_outage_affects_only_its_link_and_does_not_flood_the_log_outp
     let record =
         world.pay_settled(PaymentPlan::new("by the one that is back", text, 1).only_through(bob)).await;
     assert_eq!(record.parts[0].front, bob);
+    world.assert_readable_logs();
     world.check_ledger().await;
 }
 

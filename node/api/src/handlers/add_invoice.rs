@@ -300,7 +300,7 @@ impl Context {
             Ok(Committed { reply: Reply::InvoiceAdded { add_index }, .. }) => {
                 self.invoice_by_add_index(add_index, hash).await?
             }
-            Ok(other) => return Err(ApiError::Internal(format!("unexpected reply {:?}", other.reply))),
+            Ok(other) => return Err(ApiError::unexpected(&other.reply)),
             // Only this call knows the generated hash, so the existing invoice comes from an earlier attempt of this
             // call.
             Err(ApiError::Rejected(Rejection::InvoiceExists(existing)))

@@ -7,6 +7,7 @@ mod root_keys;
 mod view;
 
 use super::RpcResult;
+use super::audit_detail::AuditDetail;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::sending::require_budget_admin;
@@ -16,7 +17,6 @@ use mux_proto::mux::v1::*;
 use mux_raft::machine::Command;
 use mux_raft::machine::applications::ApplicationCommand;
 use muxd_replica::audit;
-use std::fmt::Debug;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::{Request, Response};
@@ -109,10 +109,9 @@ impl ApplicationService for ApplicationApi {
 }
 
 impl ApplicationApi {
-    /// Describes a call for the audit log, waits for a read barrier, and returns the message and the deadline. No
-    /// request of this service contains a secret.
-    async fn begin<T: Debug>(&self, request: Request<T>) -> Result<(T, Instant), ApiError> {
-        audit::describe(&request, |message| format!("{message:?}"));
+    /// Describes a call for the audit log, waits for a read barrier, and returns the message and the deadline.
+    async fn begin<T: AuditDetail>(&self, request: Request<T>) -> Result<(T, Instant), ApiError> {
+        audit::describe(&request, T::detail);
         let deadline = deadline(request.metadata());
         self.0.consensus.read_barrier().await?;
         Ok((request.into_inner(), deadline))

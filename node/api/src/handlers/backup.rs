@@ -131,11 +131,11 @@ pub(super) async fn accept_restoration(
 ) -> RpcResult<proto::AcceptRestorationResponse> {
     let deadline = deadline(request.metadata());
     context.submit(Command::AcceptRestoration, fresh_request(), deadline).await?;
-    let given_up = context.read_cluster(|state| {
+    let given_up: Vec<String> = context.read_cluster(|state| {
         let restored = state.restored();
         restored.iter().flat_map(|restored| &restored.given_up).map(ToString::to_string).collect()
     });
-    tracing::warn!(?given_up, "an operator accepted the restore, which ends the reconciliation with LND");
+    tracing::warn!(given_up = %muxd_common::logs::list(&given_up), "an operator accepted the restore, which ends the reconciliation with LND");
     Ok(Response::new(proto::AcceptRestorationResponse { given_up, gaps: Vec::new() }))
 }
 

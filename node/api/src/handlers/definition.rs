@@ -36,12 +36,17 @@ impl DefinitionService for DefinitionApi {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let request = request.into_inner();
         await_level(context).await?;
-        let domain = request.lnurl_domain.map(|domain| set_domain(context, domain));
-        let zones = request.zones.iter().map(|zone| set_zone(context, zone));
-        let commands = domain.into_iter().chain(zones).collect::<Result<Vec<_>, _>>()?;
-        for command in commands {
-            context.submit(command.clone().into(), fresh_request(), deadline).await?;
-            tracing::info!(?command, "changed the cluster's definition");
+        let mut changes = Vec::new();
+        if let Some(domain) = request.lnurl_domain {
+            changes.push((format!("set lnurl_domain to {domain:?}"), set_domain(context, domain)?));
+        }
+        for change in &request.zones {
+            let text = format!("set the zone of replica {} to {:?}", change.replica_id, change.zone.trim());
+            changes.push((text, set_zone(context, change)?));
+        }
+        for (text, command) in changes {
+            context.submit(command.into(), fresh_request(), deadline).await?;
+            tracing::info!(command = text, "changed the cluster's definition");
         }
         Ok(Response::new(view(context)))
     }

@@ -12,7 +12,7 @@
 //! | An internal fault needs an operator | INTERNAL |
 
 use mux_raft::consensus::ProposeError;
-use mux_raft::machine::Rejection;
+use mux_raft::machine::{Rejection, Reply};
 use mux_raft::members::{MemberError, Refusal, RefusalKind};
 use muxd_replica::sending::SendError;
 use tonic::{Code, Status};
@@ -53,6 +53,12 @@ pub enum ApiError {
 }
 
 impl ApiError {
+    /// The error for a reply that does not belong to the submitted command.
+    pub(super) fn unexpected(reply: &Reply) -> Self {
+        tracing::debug!(?reply, "unexpected reply of the state machine");
+        Self::Internal("the state machine gave an unexpected reply: report this as a bug".into())
+    }
+
     /// Returns the gRPC status code for this error.
     #[must_use]
     pub fn code(&self) -> Code {

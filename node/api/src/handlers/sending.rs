@@ -9,6 +9,7 @@ pub(super) use history::events;
 pub(super) use view::budget;
 
 use super::RpcResult;
+use super::audit_detail::AuditDetail as _;
 use super::context::Context;
 use futures::stream::BoxStream;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeService;
@@ -56,7 +57,7 @@ impl SendingService for SendingApi {
 
     async fn set_budget(&self, request: Request<SetBudgetRequest>) -> RpcResult<Budget> {
         audit::describe(&request, |set| {
-            format!("root key {}: {:?}", set.root_key_id, set.limits.unwrap_or_default())
+            format!("root key {}: {}", set.root_key_id, set.limits.unwrap_or_default().detail())
         });
         require_budget_admin(&request)?;
         Ok(Response::new(admin::set_budget(&self.0, request).await?))

@@ -1,5 +1,6 @@
 //! The tonic service implementations of `mux.v1`. Each method delegates to a handler in another module.
 
+use super::audit_detail::AuditDetail as _;
 use super::backup::BackupStream;
 use super::context::Context;
 use super::events::EventStream;
@@ -113,7 +114,7 @@ impl ClusterService for Cluster {
         &self,
         request: Request<UpdateSettingsRequest>,
     ) -> RpcResult<UpdateSettingsResponse> {
-        audit::describe(&request, |update| format!("{:?}", update.settings.unwrap_or_default()));
+        audit::describe(&request, |update| update.settings.unwrap_or_default().detail());
         settings::update_settings(&self.0, request).await
     }
 

@@ -1,6 +1,7 @@
 //! Reads and updates the cluster settings, which are stored in the Raft log.
 
 use super::RpcResult;
+use super::audit_detail::AuditDetail as _;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use mux_proto::mux::v1 as proto;
@@ -29,27 +30,37 @@ pub(super) async fn update_settings(
     }
     if settings != current || changes.keep_finished_ms.is_none() {
         context.submit(Command::Configure(settings.clone()), fresh_request(), deadline).await?;
-        tracing::info!(?settings, "changed the cluster settings");
+        tracing::info!(settings = to_proto(&settings).detail(), "changed the cluster settings");
     }
     if let Some(keep_ms) = changes.keep_finished_ms {
         let keep_finished_ms = (keep_ms > 0).then_some(keep_ms);
         context.submit(Command::SetRetention { keep_finished_ms }, fresh_request(), deadline).await?;
-        tracing::info!(?keep_finished_ms, "changed the retention period for finished invoices");
+        tracing::info!(
+            keep_finished_ms,
+            forever = keep_ms == 0,
+            "changed the retention period for finished invoices"
+        );
     }
     Ok(Response::new(proto::UpdateSettingsResponse { settings: Some(context.read_cluster(view)) }))
 }
 
 pub(super) fn view(state: &State) -> proto::Settings {
-    let settings = state.settings();
     proto::Settings {
         keep_finished_ms: Some(state.keep_finished_ms().unwrap_or(0)),
         lnd_settled_at_decision: Some(state.settled_at_decision()),
+        ..to_proto(state.settings())
+    }
+}
+
+fn to_proto(settings: &Settings) -> proto::Settings {
+    proto::Settings {
         auto_settle: Some(settings.auto_settle),
         margin_blocks: Some(settings.margin_blocks),
         mpp_timeout_ms: Some(settings.mpp_timeout_ms),
         accept_timeout_ms: Some(settings.accept_timeout_ms),
         max_parts_per_set: Some(settings.parts_per_set_max),
         max_held_per_channel: Some(settings.held_per_channel_max),
+        ..Default::default()
     }
 }
 

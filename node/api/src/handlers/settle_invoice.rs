@@ -101,7 +101,7 @@ impl Context {
         match committed.reply {
             Reply::Settle(SettleReply::Decided { decision_index }) => return Ok(decision_index),
             Reply::Settle(SettleReply::GateClosed) => {}
-            other => return Err(ApiError::Internal(format!("unexpected reply {other:?}"))),
+            other => return Err(ApiError::unexpected(&other)),
         }
         let found = self.find_invoice(hash).await?;
         let attempt = found.as_ref().map_or(0, |found| found.invoice.attempt);

@@ -67,7 +67,7 @@ impl WebhookService for Webhooks {
         let command = add_command(NewWebhook { owner, url, description, active: !paused, payments });
         let id = match context.submit(command, fresh_request(), deadline).await?.reply {
             Reply::Webhook { id } => id,
-            other => return Err(ApiError::Internal(format!("unexpected reply {other:?}")).into()),
+            other => return Err(ApiError::unexpected(&other).into()),
         };
         tracing::info!(webhook = id, "webhook added");
         let secret = SigningKey::of_valid(&context.valid_keys()?, id, owner).to_text().to_string();

@@ -161,7 +161,7 @@ async fn serve(args: &ProxyArgs) -> Result<Option<SignalRelay>, StartError> {
         },
     };
     let Some(proxy) = proxy else { return Ok(None) };
-    tracing::info!(lnd = config.lnd.address, listeners = ?proxy.addresses(), http = %proxy.http(), "proxy started");
+    tracing::info!(lnd = config.lnd.address, listeners = %muxd_common::logs::list(proxy.addresses()), http = %proxy.http(), "proxy started");
     if parent.is_some() {
         set_main_pid(std::process::id());
     }

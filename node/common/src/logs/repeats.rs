@@ -1,6 +1,7 @@
 //! Rate-limits openraft's warnings and errors. openraft logs every failed attempt, so one unreachable replica causes a
 //! line for each heartbeat and each entry. `mux_raft` logs the cause and the affected replica once.
 
+use super::harmless::is_harmless;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ const WINDOW: Duration = Duration::from_secs(600);
 /// Prefix of the log targets that are rate-limited.
 const TARGET: &str = "openraft";
 
-/// A log filter that passes only the first lines of each openraft call site in each window.
+/// A log filter that passes only the first lines of each openraft call site in each window, and no harmless ones.
 #[derive(Default)]
 pub(super) struct RepeatFilter(Mutex<HashMap<Identifier, RateLimitWindow>>);
 
@@ -71,7 +72,7 @@ impl<S> Filter<S> for RepeatFilter {
     }
 
     fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
-        self.allows(event.metadata(), Instant::now())
+        !(is_counted(event.metadata()) && is_harmless(event)) && self.allows(event.metadata(), Instant::now())
     }
 }
 
@@ -96,20 +97,36 @@ mod tests {
         }
     }
 
-    #[test]
-    fn repeated_openraft_lines_are_rate_limited_and_other_lines_are_still_logged() {
+    fn filtered(log: impl FnOnce()) -> String {
         let lines = CapturedOutput::default();
         let writer = lines.clone();
         let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
         let subscriber = tracing_subscriber::registry().with(layer.with_filter(RepeatFilter::default()));
-        tracing::subscriber::with_default(subscriber, || {
+        tracing::subscriber::with_default(subscriber, log);
+        String::from_utf8(lines.0.lock().clone()).unwrap()
+    }
+
+    #[test]
+    fn a_harmless_openraft_error_is_dropped_and_does_not_hide_a_real_one_from_the_same_call_site() {
+        let text = filtered(|| {
+            let harmless = "has to forward request to: Some(2), None";
+            for error in [harmless, harmless, harmless, "the disk is full"] {
+                tracing::error!(target: "openraft::raft::api::management", "the first step error: {error}");
+            }
+            tracing::error!(target: "openraft::raft", "{}: to-Raft tx send error", "with_raft_state");
+        });
+        assert!(text.lines().count() == 1 && text.contains("the disk is full"), "{text}");
+    }
+
+    #[test]
+    fn repeated_openraft_lines_are_rate_limited_and_other_lines_are_still_logged() {
+        let text = filtered(|| {
             for heartbeat in 0..5_700 {
                 tracing::warn!(target: "openraft::core::heartbeat::worker", heartbeat, "failed to send");
             }
             tracing::error!(target: "openraft::core::raft_core", "something else");
             (0..5).for_each(|number| tracing::warn!(number, "of our own"));
         });
-        let text = String::from_utf8(lines.0.lock().clone()).unwrap();
         let count = |part: &str| text.lines().filter(|line| line.contains(part)).count();
         assert_eq!(
             (count("failed to send"), count("something else"), count("of our own")),

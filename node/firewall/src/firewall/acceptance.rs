@@ -22,6 +22,19 @@ pub enum ChannelRefusal {
     LowScore(u32),
 }
 
+impl ChannelRefusal {
+    /// Returns the full reason, which only the operator may see.
+    #[must_use]
+    pub fn full_reason(self) -> String {
+        match self {
+            Self::Denied => "the peer is on the deny list".to_owned(),
+            Self::NotAllowed => "the peer is not on the allow list".to_owned(),
+            Self::TooSmall(_) => self.to_string(),
+            Self::LowScore(score) => format!("the peer's score of {score} is too low"),
+        }
+    }
+}
+
 impl Firewall {
     /// Decides on a channel that a peer wants to open. The peer's score includes the new channel's capacity.
     ///

@@ -84,7 +84,7 @@ async fn decide(
     Some(match verdict {
         Ok(min_htlc_in) => ChannelAcceptResponse { accept: true, min_htlc_in, ..response },
         Err(refusal) => {
-            tracing::info!(remote_pubkey = %peer, size_sat, ?refusal, "refused a channel");
+            tracing::info!(remote_pubkey = %peer, size_sat, refusal = refusal.full_reason(), "refused a channel");
             ChannelAcceptResponse { error: refusal.to_string(), ..response }
         }
     })

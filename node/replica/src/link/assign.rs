@@ -74,7 +74,7 @@ pub(crate) async fn run(
         let commands = consensus.state().read(|state| planner.plan(state, &status, is_draining, now));
         for command in commands {
             if let Command::AssignLink { node, replica } = &command {
-                tracing::info!(front_node = %node.short(), ?replica, "assigning the front node's link to a replica");
+                tracing::info!(front_node = %node.short(), replica, "assigning the front node's link to a replica");
             }
             propose(&*consensus, command).await;
         }

@@ -276,7 +276,7 @@ impl Dispatcher {
                 if route.deliveries.failed(sequence, failure, now, rand::rng().random_range(0.0..1.0)) {
                     tracing::warn!(
                         webhook,
-                        ?topic,
+                        %topic,
                         sequence,
                         error,
                         "stopped retrying a webhook event, which is now a dead letter: see muxcli webhook dead-letters"
@@ -285,7 +285,7 @@ impl Dispatcher {
                 } else {
                     tracing::debug!(
                         webhook,
-                        ?topic,
+                        %topic,
                         sequence,
                         error,
                         "webhook delivery failed; it will be retried"

@@ -17,9 +17,11 @@ use std::sync::Arc;
 /// Number of events per read. The state machine cannot apply entries during a read.
 const BATCH: usize = 256;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(super) enum Topic {
+    #[display("invoices")]
     Invoices,
+    #[display("payments")]
     Payments,
 }
 

@@ -50,7 +50,7 @@ pub enum FatalApply {
         version: String,
     },
     /// The entry does not come after the last applied entry.
-    #[error("Raft log entry {found:?} is out of order: it cannot follow {applied:?}")]
+    #[error("Raft log entry {found} is out of order: it cannot follow {applied}")]
     OutOfOrder {
         /// The entry's position.
         found: LogPosition,

@@ -56,6 +56,12 @@ pub struct LogPosition {
     pub index: LogIndex,
 }
 
+impl std::fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} (term {})", self.index, self.term)
+    }
+}
+
 /// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {

@@ -33,7 +33,7 @@ impl SharedArchiveState {
             match self.check_all() {
                 Ok(Some(records)) => {
                     self.checked.store(true, Ordering::Release);
-                    tracing::info!(records, took = ?started.elapsed(), "checked the archive");
+                    tracing::info!(records, took = %format!("{}ms", started.elapsed().as_millis()), "checked the archive");
                 }
                 // The archive was closed, or the error has already been reported.
                 Ok(None) | Err(_) => return,

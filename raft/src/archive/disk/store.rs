@@ -183,8 +183,9 @@ impl ArchiveDatabase {
         let store = Self { database, path: path.into(), reusable: ReusableSpace::load(&meta)? };
         let format = meta.get(META_FORMAT)?.map(|format| format.value().to_vec());
         if format.as_deref() != Some(&[FORMAT]) {
+            let format = mux_raft_io::list(format.unwrap_or_default());
             return Err(StoreError::Damaged(format!(
-                "unsupported format {format:?}, this version supports {FORMAT}"
+                "unsupported format {format}, this version supports {FORMAT}"
             )));
         }
         if meta.get(META_CLUSTER)?.is_none_or(|cluster| cluster.value() != cluster_id) {

@@ -156,7 +156,9 @@ fn report_wait(
 ) {
     if reminder.is_due(&waits) {
         let tried = tried(&core.local, named);
-        tracing::warn!(tried, refusals = ?core.local.known_peers.refusals(), "the data directory is empty: {waits}");
+        let refusals = core.local.known_peers.refusals();
+        let refusals = mux_raft_io::list(refusals.iter().map(|(id, why)| format!("replica {id}: {why}")));
+        tracing::warn!(tried, refusals, "the data directory is empty: {waits}");
     }
     core.founding.wait_for(Some(waits));
 }

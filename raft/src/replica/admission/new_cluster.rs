@@ -285,7 +285,10 @@ impl BootstrapState {
             local.initial_members.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
         let order = self.order(local.time.wall_ms()).map(|order| hex::encode(order.id));
         match local.raft.initialize(nodes).await {
-            Ok(()) => tracing::info!(members = ?local.initial_members, order, "bootstrapped the cluster"),
+            Ok(()) => {
+                let members = local.initial_members.iter().map(|(id, address)| format!("{id} at {address}"));
+                tracing::info!(members = mux_raft_io::list(members), order, "bootstrapped the cluster");
+            }
             // Another replica initialized the cluster and has just requested a vote or sent entries.
             Err(error) => tracing::debug!(%error, "another replica bootstrapped the cluster first"),
         }

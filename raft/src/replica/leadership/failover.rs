@@ -141,8 +141,8 @@ impl Failover {
         }
         sleep(ANOTHER).await;
         if self.local.leader().is_none() && self.may_vote() {
-            let called = self.local.raft.trigger().elect(true).await;
-            tracing::info!(term, ?called, "still no leader: starting another election");
+            let called = self.local.raft.trigger().elect(true).await.is_ok();
+            tracing::info!(term, called, "still no leader: starting another election");
         }
     }
 

@@ -175,13 +175,13 @@ async fn compare_once(core: &ReplicaCore, term: u64, logged: &mut LoggedClockSke
         }
         ClockAgreement::Majority => {
             tracing::error!(
-                replicas = ?judgement.differ,
+                replicas = %mux_raft_io::list(&judgement.differ),
                 "wall clocks are wrong on these replicas: log time does not follow them; correct them (check NTP)"
             );
         }
         ClockAgreement::Unknown => {
             tracing::error!(
-                replicas = ?judgement.differ,
+                replicas = %mux_raft_io::list(&judgement.differ),
                 "wall clocks differ and no majority agrees: log time follows this leader's monotonic clock; correct \
                  the clocks (check NTP)"
             );

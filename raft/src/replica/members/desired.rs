@@ -75,7 +75,9 @@ impl Membership {
                 continue;
             }
             match self.make(&change).await {
-                Ok(_) => tracing::info!(?change, "a desired member is joining the cluster"),
+                Ok(_) => {
+                    tracing::info!(change = change.to_string(), "a desired member is joining the cluster")
+                }
                 Err(failed) => outcome = Err(failed),
             }
         }

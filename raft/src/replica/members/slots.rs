@@ -172,7 +172,7 @@ impl Membership {
                 tracing::warn!(replica, %store, "replica {holder} lost its data and is rejoining under a new id");
                 Ok(replica)
             }
-            attempt => Err(anyhow!("the new id is not committed to the Raft log yet ({attempt:?})")),
+            attempt => Err(anyhow!("the new id is not committed to the Raft log yet ({attempt})")),
         }
     }
 
@@ -224,7 +224,7 @@ impl Membership {
                 bounded(self.local.raft.change_membership(ChangeMembers::RemoveNodes(learners), false))
                     .await?;
             }
-            tracing::info!(replica = new, former = ?former, "a rejoined replica has replaced its predecessor as a voter");
+            tracing::info!(replica = new, former = %mux_raft_io::list(&former), "a rejoined replica has replaced its predecessor as a voter");
         }
         Ok(())
     }

@@ -88,14 +88,20 @@ struct LinkHistory {
     by_choice: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 enum MoveReason {
+    #[display("it has no owner")]
     Unassigned,
+    #[display("its owner is down, lags or is not a voter")]
     OwnerGone,
     /// The owner does not even answer requests that need no disk access, so it is stalled and not merely slow.
+    #[display("its owner is stalled")]
     OwnerSilent,
+    #[display("its owner is draining")]
     Draining,
+    #[display("its owner has no interceptor stream")]
     Down,
+    #[display("its owner sends no reports")]
     Silent,
 }
 
@@ -203,7 +209,7 @@ impl AssignmentPlanner {
             if front.assigned == Some(target) || (reason == MoveReason::Draining && hands_over) {
                 continue;
             }
-            tracing::info!(front_node = %front.node.short(), owner = ?front.assigned, ?reason, "the link needs another owner");
+            tracing::info!(front_node = %front.node.short(), owner = front.assigned, reason = reason.to_string(), "the link needs another owner");
             hands_over |= reason == MoveReason::Draining && !planted(Mutant::GivesAllAtOnce);
             owners.insert(front.node, Some(target));
             commands.push(self.assign(front.node, target, now));

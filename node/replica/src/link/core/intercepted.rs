@@ -508,7 +508,9 @@ impl LinkCore {
     ) {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.number == number) else { return };
         let Reply::Offers(replies) = reply else {
-            tracing::warn!(front_node = %self.config.node.short(), ?reply, "the state machine rejected a batch of intercepted HTLCs");
+            let reply =
+                if let Reply::Rejected(why) = reply { why.to_string() } else { "unexpected".to_owned() };
+            tracing::warn!(front_node = %self.config.node.short(), reply, "the state machine rejected a batch of intercepted HTLCs");
             self.requeue_htlcs((id, number), htlcs, false, now.saturating_add(REJECTED_RETRY_MS));
             return;
         };

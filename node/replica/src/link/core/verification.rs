@@ -283,7 +283,7 @@ impl LinkCore {
         let Some(outcome) = ended else { return self.confirm_pending(htlc, state, now) };
         let Some(unverified) = stream.unverified.remove(&htlc) else { return };
         tracing::warn!(
-            circuit_key = %key, payment_hash = %unverified.hash, ?outcome,
+            circuit_key = %key, payment_hash = %unverified.hash, outcome = outcome_text(outcome),
             "LND replayed an HTLC that is no longer pending; it is neither counted towards a payment nor forwarded"
         );
         if let Some(request) = unverified.forward {
@@ -368,3 +368,12 @@ impl LinkCore {
 pub(super) type UnverifiedHtlcs = BTreeMap<HtlcId, UnverifiedHtlc>;
 /// Forwarded HTLCs that LND replayed although they are already resolved, and that have no response yet.
 pub(super) type StaleForwards = BTreeMap<HtlcId, Arc<HtlcRequest>>;
+
+fn outcome_text(outcome: FinalOutcome) -> &'static str {
+    match outcome {
+        FinalOutcome::Settled => "settled",
+        FinalOutcome::Failed => "failed",
+        FinalOutcome::FailedByLnd => "failed by LND",
+        FinalOutcome::Unconfirmed => "unconfirmed",
+    }
+}

@@ -81,7 +81,7 @@ impl Supervisor {
         let is_gone = owner.is_none_or(|owner| self.gone.contains(&owner));
         let at = self.held_since.map_or_else(Instant::now, |since| since + CLAIM_AFTER);
         if is_gone || Instant::now() >= at {
-            tracing::info!(front_node = %self.parts.front.alias, ?owner, "claiming the link: the proxy delivers HTLCs to this replica instead of the link owner");
+            tracing::info!(front_node = %self.parts.front.alias, owner, "claiming the link: the proxy delivers HTLCs to this replica instead of the link owner");
             self.with_core(LinkCore::claim);
         } else {
             self.wake_at = Some(at);

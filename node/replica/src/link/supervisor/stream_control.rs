@@ -79,7 +79,7 @@ impl Supervisor {
                 let (_, since) = *self.successor.insert(known.unwrap_or_else(|| (follows, Instant::now())));
                 let at = since + follows.map_or(Duration::ZERO, |successor| self.keeps_for(successor));
                 if Instant::now() >= at {
-                    tracing::info!(front_node = %self.parts.front.alias, ?assigned_to, "closing the interceptor stream");
+                    tracing::info!(front_node = %self.parts.front.alias, assigned_to, "closing the interceptor stream");
                     self.close_stream();
                 } else {
                     self.wake_at = Some(at);

@@ -37,7 +37,7 @@ impl Supervisor {
         self.metrics.stream_up(true, empty_for);
         let in_place_of = self.take_over.as_ref().map(|take_over| take_over.owner);
         tracing::info!(
-            front_node = %self.parts.front.alias, degraded = !self.raft.quorum, ?in_place_of,
+            front_node = %self.parts.front.alias, degraded = !self.raft.quorum, in_place_of,
             empty_ms = empty_for.map(|empty_for| empty_for.as_secs_f64() * 1e3), "acquired the interceptor stream"
         );
         self.parts.status.write().last_error = None;
