@@ -173,7 +173,7 @@ fn to_text(summary: &BackupSummary) -> String {
     let header = &summary.header;
     let counts = summary.state.invoice_counts();
     let invoices: u64 = counts.values().sum();
-    let (label, at) = (&header.label, &header.at);
+    let label = &header.label;
     pairs([
         ("Cluster", format!("{} ({})", label.cluster_name, label.network)),
         ("Node", label.node_pubkey.clone()),
@@ -186,7 +186,7 @@ fn to_text(summary: &BackupSummary) -> String {
                 label.version
             ),
         ),
-        ("Log", format!("index {}, term {}, log time {}", at.index, at.term, format_ms(header.log_time_ms))),
+        ("Log time", format_ms(header.log_time_ms)),
         ("Feature level", header.feature_level.to_string()),
         ("Invoices", format!("{invoices} in memory, {} records in the archive", summary.records)),
         ("Open", open_invoices(counts.get(&InvoiceState::Open).copied().unwrap_or(0))),

@@ -9,8 +9,8 @@ use super::failure::Failure;
 use super::htlc::pubkey;
 use super::output::{health, json, node_name, note, render, short, table};
 use mux_proto::mux::v1::{
-    AddFrontNodeRequest, FrontNodeEndpoint, FrontNodeInfo, FrontNodeMode, ListFrontNodesRequest,
-    RemoveFrontNodeRequest, SetFrontNodeModeRequest,
+    AddFrontNodeRequest, FrontNodeEndpoint, FrontNodeInfo, FrontNodeMode, GetStatusRequest,
+    ListFrontNodesRequest, RemoveFrontNodeRequest, SetFrontNodeModeRequest,
 };
 use mux_raft::text_file;
 use mux_raft::types::Msat;
@@ -57,13 +57,40 @@ pub(super) async fn run(
 async fn list(client: &mut Client, as_json: bool) -> Result<String, Failure> {
     let request = client.request(ListFrontNodesRequest {});
     let answer = client.cluster().list_front_nodes(request).await.map_err(Failure::of_read)?.into_inner();
+    let is_stale = lacks_quorum(client).await?;
     Ok(if as_json {
-        json(&value!({ "front_nodes": answer.front_nodes.iter().map(to_json).collect::<Vec<_>>() }))
+        let mut nodes: Vec<Value> = answer.front_nodes.iter().map(to_json).collect();
+        if is_stale {
+            for node in &mut nodes {
+                node["healthy"] = Value::Null;
+            }
+        }
+        json(&value!({ "front_nodes": nodes }))
     } else if answer.front_nodes.is_empty() {
         "No front node is registered.\n".to_owned()
     } else {
-        to_table(&answer.front_nodes)
+        to_table(&answer.front_nodes, is_stale)
     })
+}
+
+/// Returns whether the queried replica reports that it has no quorum, and warns if so.
+async fn lacks_quorum(client: &Client) -> Result<bool, Failure> {
+    let request = client.request(GetStatusRequest {});
+    let has_quorum = match client.cluster().get_status(request).await {
+        Ok(status) => status.into_inner().quorum,
+        // A macaroon may permit the list but not the status.
+        Err(status) if status.code() == Code::PermissionDenied => {
+            note("warning: this macaroon cannot check the replica's quorum, so the list may be stale");
+            return Ok(false);
+        }
+        Err(status) => return Err(Failure::of_read(status)),
+    };
+    if !has_quorum {
+        note(
+            "warning: the front nodes' health is unknown, because this replica has no quorum: see `muxcli status`",
+        );
+    }
+    Ok(!has_quorum)
 }
 
 async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Result<String, Failure> {
@@ -186,13 +213,13 @@ fn read(path: &Path) -> Result<String, Failure> {
     Ok(text.into_owned())
 }
 
-fn to_table(nodes: &[FrontNodeInfo]) -> String {
+fn to_table(nodes: &[FrontNodeInfo], is_stale: bool) -> String {
     let header =
         ["FRONT NODE", "PUBKEY", "HEALTHY", "REPLICA", "UNRESOLVED", "DEFINED IN", "ENDPOINTS", "LOCAL LINK"];
-    table(&header, nodes.iter().map(row)) + LINK_FOOTNOTE
+    table(&header, nodes.iter().map(|node| row(node, is_stale))) + LINK_FOOTNOTE
 }
 
-fn row(node: &FrontNodeInfo) -> Vec<String> {
+fn row(node: &FrontNodeInfo, is_stale: bool) -> Vec<String> {
     let endpoints: Vec<&str> = node.endpoints.iter().map(|endpoint| endpoint.address.as_str()).collect();
     let source = match (node.from_configuration, endpoints.is_empty()) {
         (true, _) => "configuration",
@@ -202,7 +229,7 @@ fn row(node: &FrontNodeInfo) -> Vec<String> {
     vec![
         node_name(&node.alias, &node.kind),
         short(&node.pub_key),
-        health(node.healthy, node.disabled),
+        health((!is_stale).then_some(node.healthy), node.disabled),
         if node.assigned_replica == 0 { "-".to_owned() } else { node.assigned_replica.to_string() },
         node.unresolved_htlcs.to_string(),
         source.to_owned(),

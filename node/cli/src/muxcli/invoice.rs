@@ -160,7 +160,7 @@ async fn settle(
 }
 
 fn invoice_table(with_owners: bool) -> PagedList {
-    let mut header = vec!["ADDED", "NUMBER", "STATE", "AMOUNT", "RECEIVED", "HASH"];
+    let mut header = vec!["ADDED", "INDEX", "STATE", "AMOUNT", "RECEIVED", "HASH"];
     header.extend(with_owners.then_some("APPLICATION"));
     header.push("DESCRIPTION");
     PagedList::table(&header, "No invoices.")
@@ -193,7 +193,7 @@ fn to_text(invoice: &proto::Invoice) -> String {
         ("Amount", requested_amount(invoice)),
         ("Paid", format_amount(invoice.amount_paid_msat)),
         ("Received", format_amount(invoice.amount_received_msat)),
-        ("Added", format!("{} (number {})", format_ms(invoice.created_at_ms), invoice.add_index)),
+        ("Added", format!("{} (index {})", format_ms(invoice.created_at_ms), invoice.add_index)),
         ("Expires", format_ms(invoice.expires_at_ms)),
         ("Decided", format_ms(invoice.decided_at_ms)),
         ("Finished", format_ms(invoice.finalized_at_ms)),

@@ -140,9 +140,9 @@ fn to_text(list: &ListMembersResponse) -> String {
     let awaited = list.wanted.iter().filter(awaited).map(|wanted| {
         let (name, nothing) = (wanted.name.clone(), || "-".to_owned());
         let row = [name, nothing(), "wanted".to_owned(), "AWAITED".to_owned()];
-        row.into_iter().chain(std::iter::repeat_with(nothing).take(4)).collect()
+        row.into_iter().chain(std::iter::repeat_with(nothing).take(3)).collect()
     });
-    let head = ["REPLICA", "ADDRESS", "ROLE", "STATE", "MATCHED", "LAG", "LAST CONTACT", "ZONE"];
+    let head = ["REPLICA", "ADDRESS", "ROLE", "STATE", "LAG", "LAST CONTACT", "ZONE"];
     table(&head, list.members.iter().map(row).chain(awaited))
 }
 
@@ -161,7 +161,6 @@ fn row(member: &MemberInfo) -> Vec<String> {
         (true, false) => "up",
         (false, _) => "UNREACHABLE",
     };
-    let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let heard = match member.heard_ms {
         _ if member.leader => "-".to_owned(),
         Some(ms) => format!("{}.{} s ago", ms / 1_000, ms % 1_000 / 100),
@@ -172,8 +171,7 @@ fn row(member: &MemberInfo) -> Vec<String> {
         member.address.clone(),
         role.to_owned(),
         state.to_owned(),
-        number(member.matched_index),
-        number(member.lag_entries),
+        member.lag_entries.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
         heard,
         if member.zone.is_empty() { "-".to_owned() } else { member.zone.clone() },
     ]

@@ -102,12 +102,14 @@ pub(super) fn node_name(alias: &str, kind: &str) -> String {
     if kind == "cln" { format!("{alias} (CLN)") } else { alias.to_owned() }
 }
 
-/// Formats the HEALTHY column, which shows whether new invoices have a route hint for a front node.
-pub(super) fn health(healthy: bool, disabled: bool) -> String {
+/// Formats the HEALTHY column, which shows whether new invoices have a route hint for a front node. `None` means that
+/// the queried replica has no quorum, so that its state may be stale.
+pub(super) fn health(healthy: Option<bool>, disabled: bool) -> String {
     match (healthy, disabled) {
         (_, true) => "disabled",
-        (true, false) => "yes",
-        (false, false) => "no",
+        (Some(true), false) => "yes",
+        (Some(false), false) => "no",
+        (None, false) => "unknown",
     }
     .to_owned()
 }

@@ -135,7 +135,7 @@ pub(super) async fn transfer_leader(
 fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
     let leader = match status.leader {
         0 => "none".to_owned(),
-        leader => format!("replica {leader}, term {}", status.term),
+        leader => format!("replica {leader}"),
     };
     let head = pairs([
         ("Cluster", format!("{} ({})", status.cluster_name, status.network)),
@@ -143,7 +143,6 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
         ("Queried", format!("replica {}, version {}", status.replica_id, status.version)),
         ("Leader", leader),
         ("Quorum", if status.quorum { "in contact" } else { "NOT IN CONTACT" }.to_owned()),
-        ("Log", format!("applied {} of {}", status.applied_index, status.commit_index)),
         ("Feature level", feature_level(status)),
         ("Log time", format_ms(status.log_time_ms)),
         ("Invoices", counts(status)),
@@ -158,10 +157,9 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
     if status.front_nodes.is_empty() {
         text.push_str("\nNo front node is registered.\n");
     } else {
-        let header =
-            ["FRONT NODE", "HEALTHY", "REPLICA", "SESSION", "HEIGHT", "HELD", "UNRESOLVED", "LOCAL LINK"];
+        let header = ["FRONT NODE", "HEALTHY", "REPLICA", "HEIGHT", "HELD", "UNRESOLVED", "LOCAL LINK"];
         text.push('\n');
-        text.push_str(&table(&header, status.front_nodes.iter().map(node_row)));
+        text.push_str(&table(&header, status.front_nodes.iter().map(|node| node_row(node, status.quorum))));
     }
     text + &report.alarms_text() + &report.guarantees_text()
 }
@@ -170,8 +168,7 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
 fn restoration(status: &GetStatusResponse) -> String {
     let Some(restored) = &status.restoration else { return String::new() };
     let mut text = format!(
-        "\nRestored from a backup at log index {}, log time {}: {} HTLCs were in doubt, {} still are, {} differ, {} abandoned\n",
-        restored.backup_index,
+        "\nRestored from a backup at log time {}: {} HTLCs were in doubt, {} still are, {} differ, {} abandoned\n",
         format_ms(restored.backup_log_time_ms),
         restored.asked,
         restored.in_doubt.len(),
@@ -237,13 +234,8 @@ fn feature_level(status: &GetStatusResponse) -> String {
     format!("{level}; rises to {newest} when replica {} is upgraded", old.join(", "))
 }
 
-fn node_row(node: &FrontNodeStatus) -> Vec<String> {
+fn node_row(node: &FrontNodeStatus, has_quorum: bool) -> Vec<String> {
     let dash_0 = |number: u64| if number == 0 { "-".to_owned() } else { number.to_string() };
-    let session = match (node.session, node.session_confirmed) {
-        (0, _) => "-".to_owned(),
-        (session, true) => session.to_string(),
-        (session, false) => format!("{session} (unconfirmed)"),
-    };
     let height = match (node.block_height, node.synced, node.height_flagged) {
         (0, _, _) => "-".to_owned(),
         (height, true, false) => height.to_string(),
@@ -252,9 +244,8 @@ fn node_row(node: &FrontNodeStatus) -> Vec<String> {
     };
     vec![
         node_name(&node.alias, &node.kind),
-        health(node.healthy, node.disabled),
+        health(has_quorum.then_some(node.healthy), node.disabled),
         dash_0(node.assigned_replica),
-        session,
         height,
         node.held_htlcs.to_string(),
         node.unresolved_htlcs.to_string(),
@@ -283,7 +274,7 @@ fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
         "invoices_by_state": invoices,
         "settings": super::settings::to_json(&status.settings.unwrap_or_default()),
         "members": status.members.iter().map(|member| member_json(member, report)).collect::<Vec<_>>(),
-        "front_nodes": status.front_nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "front_nodes": status.front_nodes.iter().map(|node| node_json(node, status.quorum)).collect::<Vec<_>>(),
         "disabled_guarantees": report.guarantees_json(),
         "alarms": report.alarms_json(ALL_ALARMS),
         "journal_alarms": report.alarms_json(JOURNAL_ALARMS),
@@ -325,7 +316,7 @@ fn member_json(member: &Member, report: &ClusterReport) -> Value {
     })
 }
 
-fn node_json(node: &FrontNodeStatus) -> Value {
+fn node_json(node: &FrontNodeStatus, has_quorum: bool) -> Value {
     value!({
         "pub_key": hex::encode(&node.pub_key),
         "alias": node.alias,
@@ -342,7 +333,7 @@ fn node_json(node: &FrontNodeStatus) -> Value {
         "held_htlcs": node.held_htlcs,
         "unresolved_htlcs": node.unresolved_htlcs,
         "link_state": node.link_state,
-        "healthy": node.healthy,
+        "healthy": has_quorum.then_some(node.healthy),
         "disabled": node.disabled,
         "kind": node.kind,
     })

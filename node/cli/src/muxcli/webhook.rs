@@ -264,7 +264,7 @@ fn format_attempt(attempt: &Attempt, as_json: bool) -> Result<String, Failure> {
 }
 
 fn to_table(webhooks: &[Webhook]) -> String {
-    let mut header = vec!["ID", "STATE", "DELIVERED", "PENDING", "DEAD LETTERS", "URL", "DESCRIPTION"];
+    let mut header = vec!["ID", "STATE", "PENDING", "DEAD LETTERS", "URL", "DESCRIPTION"];
     if webhooks.iter().any(|webhook| !webhook.application.is_empty() || webhook.payments.is_some()) {
         header.extend(["APPLICATION", "PAYMENTS"]);
     }
@@ -273,7 +273,6 @@ fn to_table(webhooks: &[Webhook]) -> String {
         let row = [
             webhook.id.to_string(),
             if webhook.paused { "paused" } else { "active" }.to_owned(),
-            webhook.delivered_sequence.to_string(),
             webhook.pending_events.to_string(),
             webhook.dead_letters_total.saturating_add(dead_payments).to_string(),
             webhook.url.clone(),

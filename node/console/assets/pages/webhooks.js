@@ -2,7 +2,7 @@
 
 import { get, may, post } from "../api.js";
 import { h } from "../dom.js";
-import { count, plural, time } from "../format.js";
+import { plural, time } from "../format.js";
 import { Live } from "../live.js";
 import { actionButton, badge, button, empty, foreign, hiddenHeader, loaded, table } from "../parts.js";
 import { invoiceLink } from "./invoices.js";
@@ -93,7 +93,7 @@ function webhookCard(webhook, failure, refresh) {
             "aria-label": `Redeliver ${letter.payment ? "payment event" : "event"} ${letter.sequence}`,
           }),
       ),
-      h("td.number", {}, count(letter.sequence)),
+      h("td.number", {}, letter.sequence),
       h("td.number", {}, letter.attempts),
       h("td.muted", {}, time(letter.time_ms)),
       h("td.clip", { title: letter.error }, foreign(letter.error)),

@@ -1,5 +1,6 @@
 use super::server::{Server, ServerOptions, front_node};
 use super::{assert_golden, assert_stderr, muxcli, succeeded, text};
+use mux_raft::local::SimulatedOutcome;
 use mux_raft::machine::command::{Command, FinalOutcome};
 use muxd::api::DrainReport;
 
@@ -53,6 +54,20 @@ async fn a_front_node_that_cannot_be_used_is_not_added() {
     succeeded(muxcli(&server, &["front-node", "remove", "n1", "--force"]).await);
     let listed = text(&muxcli(&server, &["front-node", "list"]).await.stdout);
     assert!(!listed.contains("n1") && listed.contains("n2") && !listed.contains("carol"), "{listed}");
+}
+
+#[tokio::test]
+async fn without_a_quorum_the_health_of_a_front_node_is_unknown() {
+    let server = Server::start_with(ServerOptions { front_nodes: 1, ..Default::default() }).await;
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
+    for command in [&["status"][..], &["front-node", "list"][..]] {
+        let table = text(&succeeded(muxcli(&server, command).await).stdout);
+        let row = table.lines().find(|line| line.starts_with("n1 ")).unwrap();
+        assert!(row.contains(" unknown ") && !row.contains(" yes "), "{table}");
+        let json = succeeded(muxcli(&server, &[command, &["--json"][..]].concat()).await);
+        let json: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
+        assert_eq!(json["front_nodes"][0].get("healthy"), Some(&serde_json::Value::Null), "{json}");
+    }
 }
 
 #[tokio::test]

@@ -99,8 +99,8 @@ pub struct PaymentListArgs {
     /// Maximum number of payments to list.
     #[arg(long, default_value_t = 100, value_parser = count::<u32>)]
     pub limit: u32,
-    /// List only payments with a lower number than this, to continue an earlier list.
-    #[arg(long, value_name = "NUMBER", value_parser = count::<u64>)]
+    /// List only payments with a lower index than this, to continue an earlier list.
+    #[arg(long, value_name = "INDEX", value_parser = count::<u64>)]
     pub before: Option<u64>,
 }
 

@@ -7,7 +7,7 @@ use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 
 pub(super) const PAYMENT_HEADER: [&str; 8] =
-    ["STARTED", "NUMBER", "STATE", "AMOUNT", "FEE", "BUDGET", "HASH", "DESCRIPTION"];
+    ["STARTED", "INDEX", "STATE", "AMOUNT", "FEE", "BUDGET", "HASH", "DESCRIPTION"];
 
 pub(super) fn state_name(payment: &OutgoingPayment) -> &'static str {
     match payment.state() {
