@@ -56,16 +56,15 @@ pub(super) async fn run(
 
 async fn list(client: &mut Client, as_json: bool) -> Result<String, Failure> {
     let request = client.request(ListFrontNodesRequest {});
-    let answer = client.cluster().list_front_nodes(request).await.map_err(Failure::of_read)?.into_inner();
-    let is_stale = lacks_quorum(client).await?;
+    let mut answer = client.cluster().list_front_nodes(request).await.map_err(Failure::of_read)?.into_inner();
+    let quorum = check_quorum(client).await?;
+    let is_stale = quorum == Some(false);
+    for node in &mut answer.front_nodes {
+        node.healthy &= !is_stale;
+    }
     Ok(if as_json {
-        let mut nodes: Vec<Value> = answer.front_nodes.iter().map(to_json).collect();
-        if is_stale {
-            for node in &mut nodes {
-                node["healthy"] = Value::Null;
-            }
-        }
-        json(&value!({ "front_nodes": nodes }))
+        let nodes: Vec<Value> = answer.front_nodes.iter().map(to_json).collect();
+        json(&value!({ "front_nodes": nodes, "quorum": quorum }))
     } else if answer.front_nodes.is_empty() {
         "No front node is registered.\n".to_owned()
     } else {
@@ -73,15 +72,15 @@ async fn list(client: &mut Client, as_json: bool) -> Result<String, Failure> {
     })
 }
 
-/// Returns whether the queried replica reports that it has no quorum, and warns if so.
-async fn lacks_quorum(client: &Client) -> Result<bool, Failure> {
+/// Returns whether the queried replica has a quorum, or `None` if the macaroon may not ask. Warns unless it has one.
+async fn check_quorum(client: &Client) -> Result<Option<bool>, Failure> {
     let request = client.request(GetStatusRequest {});
     let has_quorum = match client.cluster().get_status(request).await {
         Ok(status) => status.into_inner().quorum,
         // A macaroon may permit the list but not the status.
         Err(status) if status.code() == Code::PermissionDenied => {
             note("warning: this macaroon cannot check the replica's quorum, so the list may be stale");
-            return Ok(false);
+            return Ok(None);
         }
         Err(status) => return Err(Failure::of_read(status)),
     };
@@ -90,7 +89,7 @@ async fn lacks_quorum(client: &Client) -> Result<bool, Failure> {
             "warning: the front nodes' health is unknown, because this replica has no quorum: see `muxcli status`",
         );
     }
-    Ok(!has_quorum)
+    Ok(Some(has_quorum))
 }
 
 async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Result<String, Failure> {

@@ -333,7 +333,7 @@ fn node_json(node: &FrontNodeStatus, has_quorum: bool) -> Value {
         "held_htlcs": node.held_htlcs,
         "unresolved_htlcs": node.unresolved_htlcs,
         "link_state": node.link_state,
-        "healthy": has_quorum.then_some(node.healthy),
+        "healthy": has_quorum && node.healthy,
         "disabled": node.disabled,
         "kind": node.kind,
     })

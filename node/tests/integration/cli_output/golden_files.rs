@@ -66,7 +66,8 @@ async fn without_a_quorum_the_health_of_a_front_node_is_unknown() {
         assert!(row.contains(" unknown ") && !row.contains(" yes "), "{table}");
         let json = succeeded(muxcli(&server, &[command, &["--json"][..]].concat()).await);
         let json: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
-        assert_eq!(json["front_nodes"][0].get("healthy"), Some(&serde_json::Value::Null), "{json}");
+        assert_eq!(json["front_nodes"][0]["healthy"], false, "{json}");
+        assert_eq!(json["quorum"], false, "{json}");
     }
 }
 
