@@ -5,7 +5,8 @@ use muxd_common::logs::list;
 
 /// A message that can be the `detail` of an audit line.
 pub(super) trait AuditDetail {
-    /// Returns the arguments under their names in the API. Text that the caller chose is quoted.
+    /// Returns the arguments under their names in the API. Text that the caller chose is quoted. Destructure the
+    /// message, so that a new field cannot be missing from the audit log.
     fn detail(&self) -> String;
 }
 
@@ -32,15 +33,25 @@ fn budget(limits: Option<&BudgetLimits>) -> String {
 
 impl AuditDetail for Settings {
     fn detail(&self) -> String {
+        let Self {
+            auto_settle,
+            margin_blocks,
+            mpp_timeout_ms,
+            accept_timeout_ms,
+            max_parts_per_set,
+            max_held_per_channel,
+            keep_finished_ms,
+            lnd_settled_at_decision,
+        } = *self;
         given(&[
-            ("auto_settle", self.auto_settle.map(|on| on.to_string())),
-            ("margin_blocks", number(self.margin_blocks.map(u64::from))),
-            ("mpp_timeout_ms", number(self.mpp_timeout_ms)),
-            ("accept_timeout_ms", number(self.accept_timeout_ms)),
-            ("max_parts_per_set", number(self.max_parts_per_set.map(u64::from))),
-            ("max_held_per_channel", number(self.max_held_per_channel.map(u64::from))),
-            ("keep_finished_ms", number(self.keep_finished_ms)),
-            ("lnd_settled_at_decision", self.lnd_settled_at_decision.map(|on| on.to_string())),
+            ("auto_settle", auto_settle.map(|on| on.to_string())),
+            ("margin_blocks", number(margin_blocks.map(u64::from))),
+            ("mpp_timeout_ms", number(mpp_timeout_ms)),
+            ("accept_timeout_ms", number(accept_timeout_ms)),
+            ("max_parts_per_set", number(max_parts_per_set.map(u64::from))),
+            ("max_held_per_channel", number(max_held_per_channel.map(u64::from))),
+            ("keep_finished_ms", number(keep_finished_ms)),
+            ("lnd_settled_at_decision", lnd_settled_at_decision.map(|on| on.to_string())),
         ])
     }
 }

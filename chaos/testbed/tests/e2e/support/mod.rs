@@ -86,16 +86,17 @@ impl TestCluster {
         String::from_utf8_lossy(&std::fs::read(self.cluster.replicas[at].process.log()).unwrap()).into_owned()
     }
 
-    /// Asserts that no replica or proxy has logged a value in Rust's `Debug` format.
+    /// Asserts that no replica or proxy has logged a value in Rust's `Debug` format at level info or above.
     pub fn assert_readable_logs(&self) {
         let replicas = self.cluster.replicas.iter().map(|replica| &replica.process);
         let proxies = self.cluster.lnds.iter().filter_map(|lnd| Some(&lnd.proxy.as_ref()?.process));
         let is_debug =
             |line: &&str| ["Some(", "=None", "Ok(", "Err(", " { "].iter().any(|mark| line.contains(mark));
+        let is_shown = |line: &&str| !line.contains(" DEBUG ") && !line.contains(" TRACE ");
         for process in replicas.chain(proxies) {
             let log = std::fs::read(process.log()).unwrap();
             let log = String::from_utf8_lossy(&log);
-            let found: Vec<_> = log.lines().filter(is_debug).collect();
+            let found: Vec<_> = log.lines().filter(is_shown).filter(is_debug).collect();
             assert!(found.is_empty(), "Rust values in the log output: {found:#?}");
         }
     }
