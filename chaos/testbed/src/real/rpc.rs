@@ -3,6 +3,7 @@
 
 #![allow(missing_docs, reason = "LND's API reference describes the messages")]
 
+use mux_proto::lnrpc::ChannelAcceptRequest;
 use mux_proto::mux::v1::AddInvoiceResponse;
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft::types::PaymentHash;
@@ -19,6 +20,7 @@ use std::{
 };
 use tokio::{net::TcpStream, sync::mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Request, Status, Streaming,
@@ -91,6 +93,8 @@ pub struct OpenChannel {
     /// `CommitmentType`: 0 the default, 3 anchors.
     #[prost(int32, tag = "18")]
     pub commitment_type: i32,
+    #[prost(bool, tag = "19")]
+    pub zero_conf: bool,
     #[prost(bool, tag = "20")]
     pub scid_alias: bool,
 }
@@ -101,6 +105,16 @@ impl OpenChannel {
         let node_pubkey = hex::decode(pubkey).expect("a node should report its key in hex");
         Self { sat_per_vbyte: 10, node_pubkey, local_funding_amount, ..Self::default() }
     }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ChannelAcceptResponse {
+    #[prost(bool, tag = "1")]
+    accept: bool,
+    #[prost(bytes = "vec", tag = "2")]
+    pending_chan_id: Vec<u8>,
+    #[prost(bool, tag = "11")]
+    zero_conf: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -320,6 +334,22 @@ impl Client {
         let path = PathAndQuery::from_static("/routerrpc.Router/HtlcInterceptor");
         let call = grpc.streaming(self.with_macaroon(answers), path, ProstCodec::default());
         Ok(call.await?.into_inner())
+    }
+
+    /// Accepts every new channel as a zero-conf channel, until the future is dropped or the stream ends.
+    pub async fn accept_zero_conf(&self) -> Result<(), Status> {
+        let (responses, queued) = mpsc::channel::<ChannelAcceptResponse>(1);
+        let (request, mut grpc) = (self.with_macaroon(ReceiverStream::new(queued)), self.ready().await?);
+        let path = PathAndQuery::from_static("/lnrpc.Lightning/ChannelAcceptor");
+        let mut requests: Streaming<ChannelAcceptRequest> =
+            grpc.streaming(request, path, ProstCodec::default()).await?.into_inner();
+        while let Some(request) = requests.message().await? {
+            let pending_chan_id = request.pending_chan_id.to_vec();
+            let _ = responses
+                .send(ChannelAcceptResponse { accept: true, pending_chan_id, zero_conf: true })
+                .await;
+        }
+        Ok(())
     }
 
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {

@@ -116,6 +116,26 @@ impl Network {
         Self::connect(network, is_proxied).await
     }
 
+    /// Starts a payer with a zero-conf channel to an LND front node that has a proxy.
+    pub async fn with_zero_conf_channel(backend: Backend) -> Self {
+        const ZERO_CONF: &[&str] = &["--protocol.option-scid-alias", "--protocol.zero-conf"];
+        const ANCHORS: i32 = 3;
+        let payer_flags = [PAYER, ZERO_CONF].concat();
+        let mut network =
+            Self::without_channels(backend, (&["payer"], &payer_flags), (&["alice"], ZERO_CONF)).await;
+        let (payer, front) = (&network.payers[0], &network.fronts[0]);
+        let public = rpc::OpenChannel::to(&front.pubkey, CAPACITY);
+        let open = rpc::OpenChannel { zero_conf: true, commitment_type: ANCHORS, ..public };
+        tokio::select! {
+            ended = Box::pin(front.client.accept_zero_conf()) => panic!("the acceptor ended: {ended:?}"),
+            () = Box::pin(network.open_channel(payer, front, open)) => {}
+        }
+        assert!(front.channel_with(payer).await.zero_conf);
+        payer.channel_with(front).await;
+        network.add_front_nodes(true).await;
+        network
+    }
+
     /// Opens a channel from each payer to each front node, and adds the front nodes to the cluster.
     async fn connect(mut network: Self, is_proxied: bool) -> Self {
         for payer in &network.payers {

@@ -93,7 +93,18 @@ async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
 
 scenario!(lnd: restarted_replicas_prove_a_claim_before_its_csv_delay_ends);
 async fn restarted_replicas_prove_a_claim_before_its_csv_delay_ends(backend: Backend) {
-    let mut network = network(backend).await;
+    Box::pin(prove_after_a_restart(network(backend).await)).await;
+}
+
+scenario!(lnd: restarted_replicas_prove_a_claim_on_a_zero_conf_channel_before_its_csv_delay_ends);
+/// The HTLC's circuit key has the channel's alias, which does not refer to the funding output.
+async fn restarted_replicas_prove_a_claim_on_a_zero_conf_channel_before_its_csv_delay_ends(backend: Backend) {
+    let network = Box::pin(Network::with_zero_conf_channel(backend)).await;
+    network.bake(&network.fronts[0], &[PERMISSIONS, &["/lnrpc.Lightning/PendingChannels"]].concat()).await;
+    Box::pin(prove_after_a_restart(network)).await;
+}
+
+async fn prove_after_a_restart(mut network: Network) {
     let (held, htlc) = protective_force_close(&mut network).await;
     network.wait_state(held.hash, InvoiceState::Settling).await;
     restart_replicas(&mut network).await;

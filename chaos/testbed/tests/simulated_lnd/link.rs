@@ -1,6 +1,7 @@
 //! A replica's links, connected to the simulated LND over gRPC and TLS.
 
 mod lnd;
+mod on_chain;
 mod payments;
 mod stream;
 mod takeover;

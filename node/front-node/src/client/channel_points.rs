@@ -1,12 +1,14 @@
-//! Remembers channel points, which `CloseChannel` needs even when LND no longer lists the channel.
+//! Remembers channel points, which a force-close and the proof of an on-chain claim need when LND no longer lists the
+//! channel.
 
-use super::LndClient;
-use mux_proto::lnrpc::Channel;
+use super::{LndClient, LndError};
+use mux_proto::lnrpc::channel_event_update::Channel as Changed;
+use mux_proto::lnrpc::{Channel, PendingChannelsRequest};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The channel point (`txid:index`) of every channel that a front node has listed, by channel id. Clones share the map.
+/// The channel point (`txid:index`) of every channel that a front node has reported, by channel id. Clones share the map.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChannelPoints(Arc<Mutex<BTreeMap<u64, String>>>);
 
@@ -16,9 +18,29 @@ impl LndClient {
         Self { points, ..self }
     }
 
-    /// Returns the channel point (`txid:index`) of a channel that the node has listed.
+    /// Returns the channel point (`txid:index`) of a channel that the node has listed, or named in an event.
     pub fn channel_point(&self, chan_id: u64) -> Option<String> {
         self.points.0.lock().get(&chan_id).cloned()
+    }
+
+    /// Lists the channel points of the force-closed channels that are not fully resolved. LND does not give their ids.
+    #[doc(hidden)]
+    pub async fn force_closed_points(&self) -> Result<Vec<String>, LndError> {
+        let mut client = self.lightning();
+        let call = client.pending_channels(PendingChannelsRequest::default());
+        let closed = self.once("PendingChannels", call).await?.pending_force_closing_channels;
+        Ok(closed.into_iter().map(|one| one.channel.unwrap_or_default().channel_point).collect())
+    }
+
+    /// Remembers the channel point in an event, because a channel can open and close between two lists.
+    #[doc(hidden)]
+    pub fn remember_point(&self, change: &Changed) {
+        let (chan_id, point) = match change {
+            Changed::OpenChannel(channel) => (channel.chan_id, &channel.channel_point),
+            Changed::ClosedChannel(summary) => (summary.chan_id, &summary.channel_point),
+            _ => return,
+        };
+        self.points.0.lock().insert(chan_id, point.clone());
     }
 
     pub(super) fn remember_points(&self, channels: Vec<Channel>) -> Vec<Channel> {

@@ -14,7 +14,6 @@ mod spends;
 
 use super::finals::HtlcUpdate;
 use crate::link::view::CurrentConnection;
-use bitcoin::OutPoint;
 use mux_raft::blocking::BlockingRunner;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{FinalState, Htlc};
@@ -23,7 +22,7 @@ use mux_raft::types::BlockHeight;
 use muxd_front_node::{LndClient, LndError, RENEW_JOIN_FILE, Refusal};
 use scan::{BlockReader, ChannelScan};
 use spends::SpendProof;
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::BTreeMap;
 use tokio::sync::{mpsc, watch};
 
 /// Number of confirmations after which a spend counts as final, even if LND has no record of it or its record
@@ -36,8 +35,6 @@ pub(super) struct OnChainClaim {
     pub(super) htlc: Htlc,
     /// Whether LND has recorded the HTLC as settled on chain.
     pub(super) is_recorded: bool,
-    /// The funding output, if this replica saw the channel while it was open.
-    pub(super) funding: Option<OutPoint>,
 }
 
 /// Verifies the on-chain HTLCs that the resolution lookups (`finals`) publish. This is a separate task because it waits
@@ -86,7 +83,7 @@ struct ClaimVerifier<'a> {
 
 impl ClaimVerifier<'_> {
     async fn outcome(&mut self, claim: &OnChainClaim) -> Option<FinalOutcome> {
-        let OnChainClaim { htlc, is_recorded, .. } = claim;
+        let OnChainClaim { htlc, is_recorded } = claim;
         let reason = match self.prove(claim).await {
             Ok(Some(outcome)) => return Some(outcome),
             Ok(None) => "the blocks do not prove that LND's claim spent the output".to_owned(),
@@ -118,13 +115,15 @@ impl ClaimVerifier<'_> {
         if claim.is_recorded && (tip < claim.htlc.incoming_expiry || planted(Mutant::TrustsOnChainRecord)) {
             return Ok(Some(FinalOutcome::Settled));
         }
-        let scan = match self.scans.entry(claim.htlc.key.chan_id) {
-            Entry::Occupied(scan) => scan.into_mut(),
-            Entry::Vacant(slot) => match ChannelScan::locate(&self.blocks, claim, tip).await? {
-                Some(scan) => slot.insert(scan),
-                None => return Ok(None),
-            },
+        let chan_id = claim.htlc.key.chan_id;
+        let located = match self.scans.get(&chan_id).map(ChannelScan::is_exact) {
+            Some(true) => None,
+            // Another channel may be what prevents the proof.
+            Some(false) => ChannelScan::locate(&self.blocks, claim, tip).await?,
+            None => Box::pin(ChannelScan::locate_or_include(&self.blocks, claim, tip)).await?,
         };
+        self.scans.extend(located.map(|scan| (chan_id, scan)));
+        let Some(scan) = self.scans.get_mut(&chan_id) else { return Ok(None) };
         let proof = scan.advance(&self.blocks, claim, tip).await?;
         Ok(conclude(proof, claim.is_recorded, tip))
     }

@@ -6,8 +6,7 @@
 
 use super::claims::{self, OnChainClaim};
 use crate::link::core::HtlcId;
-use bitcoin::OutPoint;
-use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse};
+use mux_proto::lnrpc::LookupHtlcResolutionResponse;
 use mux_raft::blocking::BlockingRunner;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::command::FinalOutcome;
@@ -15,7 +14,7 @@ use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_front_node::{EventSelection, LndClient, LndError, ReplayScope, adapter};
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
@@ -44,15 +43,8 @@ pub(crate) async fn follow(
 ) {
     let (client, consensus, findings) = (&client, &*consensus, &findings);
     let (claims, published) = watch::channel(Vec::new());
-    let mut follower = ResolutionTracker {
-        client,
-        consensus,
-        node,
-        findings,
-        claims,
-        funding: BTreeMap::new(),
-        unlisted: BTreeSet::new(),
-    };
+    let mut follower =
+        ResolutionTracker { client, consensus, node, findings, claims, unlisted: BTreeSet::new() };
     let following = async move {
         while !findings.is_closed() {
             if let Err(error) = follower.follow_once(interval).await {
@@ -71,8 +63,6 @@ struct ResolutionTracker<'a> {
     findings: &'a mpsc::Sender<HtlcUpdate>,
     /// The HTLCs whose result must be verified on chain, as of the last round of lookups.
     claims: watch::Sender<Vec<OnChainClaim>>,
-    /// Funding outputs of the channels that have unresolved HTLCs. LND does not list a channel while it closes.
-    funding: BTreeMap<u64, OutPoint>,
     /// The HTLCs that had neither a listed channel nor a resolution in the last round of lookups.
     unlisted: BTreeSet<HtlcId>,
 }
@@ -123,7 +113,6 @@ impl ResolutionTracker<'_> {
         // LND writes the resolution record when it removes the HTLC from the commitment. So list the channels first: an
         // HTLC that is no longer pending there must have its record in the lookup that follows.
         let channels = client.list_channels_patiently().await?;
-        self.remember_funding(&open, &channels);
         let pending: BTreeSet<HtlcId> = channels
             .iter()
             .flat_map(|channel| channel.pending_htlcs.iter().map(move |htlc| (channel.chan_id, htlc)))
@@ -170,11 +159,7 @@ impl ResolutionTracker<'_> {
                 let _ = findings.send(HtlcUpdate::OnChain(id)).await;
             }
             if is_recorded || (record.is_none() && htlc.on_chain && htlc.verdict == Some(Verdict::Settle)) {
-                claims.push(OnChainClaim {
-                    htlc,
-                    is_recorded,
-                    funding: self.funding.get(&id.chan_id).copied(),
-                });
+                claims.push(OnChainClaim { htlc, is_recorded });
             }
             if let Some(outcome) = conclude(record, over).filter(|_| !is_recorded)
                 && findings.send(HtlcUpdate::Final(id, outcome)).await.is_err()
@@ -184,14 +169,6 @@ impl ResolutionTracker<'_> {
         }
         self.claims.send_replace(claims);
         Ok(())
-    }
-
-    fn remember_funding(&mut self, open: &[Htlc], channels: &[Channel]) {
-        let used: BTreeSet<u64> = open.iter().map(|htlc| htlc.key.chan_id).collect();
-        let funding =
-            |channel: &Channel| Some((channel.chan_id, channel.channel_point.parse::<OutPoint>().ok()?));
-        self.funding.extend(channels.iter().filter_map(funding));
-        self.funding.retain(|chan_id, _| used.contains(chan_id));
     }
 }
 

@@ -249,7 +249,9 @@ async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<FrontNodeUpd
                     if event.r#type() != UpdateType::ChannelUpdate {
                         changed.notify_one();
                     }
-                    if let Some(update) = event.channel.and_then(|change| update_for(change, &mut pending)) {
+                    let Some(change) = event.channel else { continue };
+                    client.remember_point(&change);
+                    if let Some(update) = update_for(change, &mut pending) {
                         let _ = updates.send(update).await;
                     }
                 }

@@ -6,7 +6,8 @@ use bitcoin::{Block, OutPoint};
 use bytes::Bytes;
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::types::BlockHeight;
-use muxd_front_node::{LndClient, LndError};
+use muxd_front_node::{LndClient, LndError, RENEW_JOIN_FILE, Refusal};
+use muxd_lightning::keys::SCID_BLOCK_MAX;
 use tonic::Code;
 
 /// Maximum number of blocks to search: before an HTLC's expiry for the commitment, and after it for the spend.
@@ -54,15 +55,20 @@ pub(super) struct ChannelScan {
 
 impl ChannelScan {
     /// Starts the scan a few blocks before `close_height`, because a reorg may move the commitment transaction.
-    fn new(funding: OutPoint, close_height: BlockHeight) -> Self {
+    fn new(fundings: &[OutPoint], close_height: BlockHeight) -> Self {
         Self {
-            spends: CommitmentSpends::new(funding),
+            spends: CommitmentSpends::new(fundings),
             first: close_height.saturating_sub(CONFIRMATIONS),
             last: None,
         }
     }
 
-    /// Finds the block at which to start. Returns `None` if the funding output is unknown, which lasts until LND lists
+    /// Returns whether the scan follows only the HTLC's own channel.
+    pub(super) fn is_exact(&self) -> bool {
+        self.spends.channel_count() == 1
+    }
+
+    /// Starts a scan of the HTLC's channel. Returns `None` if its funding output is unknown, which lasts until LND lists
     /// the channel as closed and resolved.
     pub(super) async fn locate(
         blocks: &BlockReader<'_>,
@@ -72,30 +78,75 @@ impl ChannelScan {
         let chan_id = claim.htlc.key.chan_id;
         let closed = blocks.client.closed_channels().await?;
         if let Some(channel) = closed.iter().find(|channel| channel.chan_id == chan_id) {
-            let funding = channel.channel_point.parse().ok();
-            return Ok(funding.map(|funding| Self::new(funding, channel.close_height)));
+            let funding = channel.channel_point.parse::<OutPoint>().ok();
+            return Ok(funding.map(|funding| Self::new(&[funding], channel.close_height)));
         }
-        let funding = match claim.funding {
+        let funding = match blocks.client.channel_point(chan_id) {
+            Some(point) => point.parse::<OutPoint>().ok(),
             None => blocks.funding(chan_id, tip).await?,
-            known => known,
         };
         let Some(funding) = funding else { return Ok(None) };
+        Self::search(blocks, &[funding], claim, tip).await.map(Some)
+    }
+
+    /// Like [`Self::locate`], but includes every force-closed channel if the HTLC's is an unknown zero-conf channel. An
+    /// alias does not refer to a funding output, and LND lists a closing channel without its id.
+    pub(super) async fn locate_or_include(
+        blocks: &BlockReader<'_>,
+        claim: &OnChainClaim,
+        tip: BlockHeight,
+    ) -> Result<Option<Self>, LndError> {
+        let (located, chan_id) = (Self::locate(blocks, claim, tip).await?, claim.htlc.key.chan_id);
+        if located.is_some() || (chan_id >> 40) <= u64::from(SCID_BLOCK_MAX) {
+            return Ok(located);
+        }
+        let points = blocks.client.force_closed_points().await;
+        if matches!(points, Err(LndError::Refused(Refusal::Macaroon { .. }))) {
+            tracing::warn!(
+                circuit_key = %claim.htlc.key,
+                "cannot verify an on-chain HTLC of a zero-conf channel until LND has resolved the channel; to add \
+                 uri:/lnrpc.Lightning/PendingChannels to the macaroon, {RENEW_JOIN_FILE}"
+            );
+        }
+        let fundings: Option<Vec<OutPoint>> = points?.iter().map(|point| point.parse().ok()).collect();
+        // The list has the HTLC's channel, unless LND has resolved it in the meantime.
+        match (Self::locate(blocks, claim, tip).await?, fundings) {
+            (None, Some(fundings)) if !fundings.is_empty() => {
+                Self::search(blocks, &fundings, claim, tip).await.map(Some)
+            }
+            (located, _) => Ok(located),
+        }
+    }
+
+    /// Searches backwards for the earliest commitment. One that a reorganization has removed is found when it confirms
+    /// again.
+    async fn search(
+        blocks: &BlockReader<'_>,
+        fundings: &[OutPoint],
+        claim: &OnChainClaim,
+        tip: BlockHeight,
+    ) -> Result<Self, LndError> {
         // Search no later than the expiry: had the commitment confirmed after it, LND would report the HTLC as failed.
         let latest = tip.min(claim.htlc.incoming_expiry);
+        let (mut missing, mut earliest) = (fundings.to_vec(), latest);
         for height in (latest.saturating_sub(SEARCH_BLOCKS)..=latest).rev() {
-            if spender(&blocks.at(height).await?.0.txdata, funding).is_some() {
-                return Ok(Some(Self::new(funding, height)));
+            let ((block, _), before) = (blocks.at(height).await?, missing.len());
+            missing.retain(|funding| spender(&block.txdata, *funding).is_none());
+            if missing.len() < before {
+                earliest = height;
+            }
+            if missing.is_empty() {
+                break;
             }
         }
-        // A reorganization has removed the commitment: wait for it to confirm again.
-        Ok(Some(Self::new(funding, latest)))
+        Ok(Self::new(fundings, earliest))
     }
 
     /// Reads blocks up to `tip`, or until further blocks cannot change the result for this HTLC.
     pub(super) async fn advance(
         &mut self,
         blocks: &BlockReader<'_>,
-        OnChainClaim { htlc, is_recorded, .. }: &OnChainClaim,
+        OnChainClaim { htlc, is_recorded }: &OnChainClaim,
         tip: BlockHeight,
     ) -> Result<SpendProof, LndError> {
         if let Some((height, hash)) = &self.last

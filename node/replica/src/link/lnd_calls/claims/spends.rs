@@ -2,7 +2,8 @@
 //!
 //! LND does not report which output belongs to which HTLC, and the peer may know the preimage. One witness with the
 //! preimage is therefore not enough: it may spend another HTLC with the same hash, even an outgoing one. The proof
-//! checks every output with the HTLC's amount, so it is valid no matter which of them belongs to the HTLC.
+//! checks every output with the HTLC's amount, so it is valid no matter which of them belongs to the HTLC. For the same
+//! reason, it is valid for several commitments of which one has the HTLC.
 
 use bitcoin::hashes::{Hash as _, ripemd160, sha256};
 use bitcoin::{Amount, OutPoint, Transaction, TxOut, Witness};
@@ -27,7 +28,7 @@ impl From<&Htlc> for HtlcTerms {
 /// The on-chain outcome of an HTLC. Each height is that of the block with the last spend that the proof relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SpendProof {
-    /// The commitment is not found yet, or an output that may be the HTLC's is unspent.
+    /// A commitment is not found yet, or an output that may be the HTLC's is unspent.
     Pending,
     /// The output was spent with the preimage.
     Claimed(BlockHeight),
@@ -37,9 +38,10 @@ pub(super) enum SpendProof {
     Ambiguous,
 }
 
-/// The outputs of a channel's commitment transaction, and their spends. Not `Debug`: witnesses contain preimages.
+/// The commitment outputs of one or more channels, and their spends. Not `Debug`: witnesses contain preimages.
 pub(super) struct CommitmentSpends {
-    funding: OutPoint,
+    /// Whether the commitment has been found, by funding output.
+    fundings: BTreeMap<OutPoint, bool>,
     outputs: BTreeMap<OutPoint, (TxOut, Option<Spend>)>,
 }
 
@@ -70,16 +72,26 @@ pub(super) fn spender(transactions: &[Transaction], output: OutPoint) -> Option<
 }
 
 impl CommitmentSpends {
-    pub(super) fn new(funding: OutPoint) -> Self {
-        Self { funding, outputs: BTreeMap::new() }
+    pub(super) fn new(fundings: &[OutPoint]) -> Self {
+        Self {
+            fundings: fundings.iter().map(|funding| (*funding, false)).collect(),
+            outputs: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn channel_count(&self) -> usize {
+        self.fundings.len()
     }
 
     pub(super) fn clear(&mut self) {
+        self.fundings.values_mut().for_each(|is_found| *is_found = false);
         self.outputs.clear();
     }
 
     pub(super) fn add_block(&mut self, height: BlockHeight, transactions: &[Transaction]) {
-        if let Some(commitment) = spender(transactions, self.funding) {
+        for (funding, is_found) in &mut self.fundings {
+            let Some(commitment) = spender(transactions, *funding) else { continue };
+            *is_found = true;
             let txid = commitment.compute_txid();
             for (output, index) in commitment.output.iter().zip(0..) {
                 self.outputs.insert(OutPoint::new(txid, index), (output.clone(), None));
@@ -92,20 +104,19 @@ impl CommitmentSpends {
         }
     }
 
-    /// Evaluates the spends seen so far. The caller must know that the commitment has an output for this HTLC.
+    /// Evaluates the spends seen so far. The caller must know that one commitment has an output for this HTLC.
     pub(super) fn proof(&self, htlc: &HtlcTerms) -> SpendProof {
         let may_be_unspent =
             self.outputs.values().any(|(output, spend)| output.value == htlc.amount && spend.is_none());
-        if self.outputs.is_empty() || may_be_unspent {
-            SpendProof::Pending
-        } else {
-            self.proof_if_spent(htlc)
-        }
+        if may_be_unspent { SpendProof::Pending } else { self.proof_if_spent(htlc) }
     }
 
     /// Like [`Self::proof`], but for an HTLC whose output is known to be spent in the scanned blocks. Unspent outputs
     /// are ignored, so a peer cannot block the proof by leaving an output of the same amount unspent.
     pub(super) fn proof_if_spent(&self, htlc: &HtlcTerms) -> SpendProof {
+        if self.fundings.values().any(|is_found| !is_found) {
+            return SpendProof::Pending;
+        }
         let (mut claimed, mut timed_out, mut height) = (false, false, 0);
         for (output, spend) in self.outputs.values().filter(|(output, _)| output.value == htlc.amount) {
             let Some(spend) = spend else { continue };

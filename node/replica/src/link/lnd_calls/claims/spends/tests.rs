@@ -41,7 +41,7 @@ fn spends(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Com
     let output = |sat: &u64| TxOut { value: Amount::from_sat(*sat), script_pubkey: script_pubkey.clone() };
     let commitment = transaction(OutPoint::null(), Witness::new(), amounts.iter().map(output).collect());
     let txid = commitment.compute_txid();
-    let mut spends = CommitmentSpends::new(OutPoint::null());
+    let mut spends = CommitmentSpends::new(&[OutPoint::null()]);
     spends.add_block(80, &[commitment]);
     for ((height, witness), index) in spent.iter().zip(0..) {
         spends.add_block(*height, &[transaction(OutPoint::new(txid, index), witness.clone(), Vec::new())]);
@@ -89,4 +89,27 @@ fn another_payment_of_the_same_amount_is_excluded_by_its_script_or_height() {
     assert_eq!(prove(P2WSH, &[SAT, SAT], &spent(101)), SpendProof::Claimed(101));
     assert_eq!(prove(P2TR, &[SAT, SAT], &spent(95)), SpendProof::Claimed(95));
     assert_eq!(prove(P2TR, &[SAT, SAT], &spent(101)), SpendProof::Ambiguous);
+}
+
+#[test]
+fn a_claim_on_one_of_several_channels_proves_nothing_until_the_equal_outputs_of_all_are_claimed() {
+    let fundings = [0, 1].map(|vout| OutPoint { vout, ..OutPoint::null() });
+    let output = TxOut { value: Amount::from_sat(SAT), script_pubkey: ScriptBuf::new() };
+    let commitments = fundings.map(|funding| transaction(funding, Witness::new(), vec![output.clone()]));
+    let spend = |at: usize, witness| {
+        transaction(OutPoint::new(commitments[at].compute_txid(), 0), witness, Vec::new())
+    };
+    for (witness, expected) in
+        [(success(), SpendProof::Claimed(101)), (timeout(PREIMAGE), SpendProof::Ambiguous)]
+    {
+        let mut spends = CommitmentSpends::new(&fundings);
+        spends.add_block(80, &[commitments[0].clone(), spend(0, success())]);
+        assert_eq!([spends.proof(&terms()), spends.proof_if_spent(&terms())], [SpendProof::Pending; 2]);
+        spends.add_block(90, &commitments[1..]);
+        assert_eq!(spends.proof(&terms()), SpendProof::Pending);
+        spends.add_block(101, &[spend(1, witness)]);
+        assert_eq!(spends.proof(&terms()), expected);
+        spends.clear();
+        assert_eq!(spends.proof(&terms()), SpendProof::Pending, "after a reorganization");
+    }
 }

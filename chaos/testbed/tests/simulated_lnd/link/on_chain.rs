@@ -1,0 +1,94 @@
+//! Tests that a link proves the claim of an HTLC whose zero-conf channel was opened and closed between two lookups.
+
+use super::lnd::{TestLnd, until};
+use super::payments::{TIME, TestScreener, hash, htlc};
+use mux_proto::lndsim::v1::{
+    AddHtlcRequest, ForceCloseRequest, MineBlocksRequest, OpenChannelRequest, SetStageLimitRequest, Stage,
+};
+use mux_raft::consensus::Consensus as _;
+use mux_raft::local::LocalConsensus;
+use mux_raft::machine::model::InvoiceState;
+use mux_testbed::lndsim::core::Command;
+use muxd::link::{LinkPhase, Links};
+use std::sync::Arc;
+
+/// LND's first alias scid.
+const ALIAS: u64 = 16_000_000 << 40;
+
+struct ClaimFixture {
+    lnd: TestLnd,
+    log: Arc<LocalConsensus>,
+    links: Links,
+}
+
+impl ClaimFixture {
+    /// Starts a link that knows only what the Raft log has.
+    async fn start(lnd: TestLnd, log: Arc<LocalConsensus>) -> Self {
+        let links =
+            Links::start(lnd.links_config(), Arc::clone(&log) as _, Arc::new(TestScreener::default()));
+        until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;
+        Self { lnd, log, links }
+    }
+
+    /// Opens a channel, has a payment settled on it, and force-closes it before the peer signs.
+    async fn pay_and_close(&self, payment: u8) {
+        let (lnd, chan_id) = (&self.lnd, ALIAS + u64::from(payment));
+        lnd.run(Command::OpenChannel(OpenChannelRequest { chan_id, csv_delay: 360, ..Default::default() }));
+        let limit = Stage::Mailbox.into();
+        lnd.run(Command::SetStageLimit(SetStageLimitRequest { chan_id, limit, release_after_ms: 0 }));
+        lnd.add(AddHtlcRequest { chan_id, incoming_amount_msat: 1_000_000, ..htlc(payment) });
+        let is_answered = |on_chain: bool| {
+            let htlcs = lnd.node.ledger().htlcs;
+            let mut answers =
+                htlcs.iter().filter(|htlc| htlc.chan_id == chan_id).flat_map(|htlc| &htlc.answers);
+            answers.any(|answer| answer.on_chain == on_chain)
+        };
+        until("the HTLC is settled", || is_answered(false)).await;
+        lnd.run(Command::ForceClose(ForceCloseRequest { chan_id, ..Default::default() }));
+        let node = lnd.pubkey();
+        let is_recorded =
+            || self.log.state().read(|state| state.unresolved_htlcs(&node).all(|htlc| htlc.on_chain));
+        until("the HTLC is settled on chain", || is_answered(true) && is_recorded()).await;
+    }
+
+    fn mine(&self, blocks: u32) {
+        self.lnd.run(Command::MineBlocks(MineBlocksRequest { blocks }));
+    }
+
+    async fn until_proved(&self, payment: u8) {
+        let state =
+            || self.log.state().read(|state| state.invoice(&hash(payment)).map(|invoice| invoice.state));
+        until("the invoice is SETTLED", || state() == Some(InvoiceState::Settled)).await;
+        assert!(
+            self.lnd.node.ledger().htlcs.iter().all(|htlc| htlc.r#final.is_none()),
+            "the CSV delay has ended"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_on_a_short_lived_zero_conf_channel_is_proved_without_pending_channels() {
+    let lnd = TestLnd::start().await;
+    lnd.node.refuse_admin_macaroon("/lnrpc.Lightning/PendingChannels", "permission denied");
+    let rig = ClaimFixture::start(lnd, Arc::new(LocalConsensus::new(1, TIME))).await;
+    rig.pay_and_close(1).await;
+    rig.mine(6);
+    // A new stream looks the HTLCs up at once.
+    rig.lnd.run(Command::EndStream);
+    rig.until_proved(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_never_saw_the_zero_conf_channels_proves_their_claims() {
+    let first = ClaimFixture::start(TestLnd::start().await, Arc::new(LocalConsensus::new(1, TIME))).await;
+    first.pay_and_close(1).await;
+    // The scan must start at the earlier commitment, and continue to the later one.
+    first.mine(10);
+    first.pay_and_close(2).await;
+    first.links.stop().await;
+    until("the slot is free", || !first.lnd.has_interceptor()).await;
+    first.mine(6);
+    let second = ClaimFixture::start(first.lnd, first.log).await;
+    second.until_proved(1).await;
+    second.until_proved(2).await;
+}
