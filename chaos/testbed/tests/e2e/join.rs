@@ -100,6 +100,36 @@ async fn a_joined_macaroon_reaches_every_replica_but_no_log_or_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_joins_after_the_last_backup_leaves_no_gap() {
+    let mut world = start(1).await;
+    // A cluster without events dates every gap as harmless.
+    world.invoice(400_000).await;
+    let backup = world.covering_backup().await;
+    let (bob, file) =
+        (world.cluster.lnds[BOB].node, write_join_file(&world, BOB, &world.cluster.lnds[BOB].macaroon));
+    world.cli(0, &["front-node", "join", &file]).await;
+    wait_healthy(&world, 2).await;
+    let (text, hash) = world.invoice(400_000).await;
+    world.pay_settled(PaymentPlan::new("over bob", text, 1).only_through(bob)).await;
+    world.wait_state(hash, InvoiceState::Settled).await;
+    // The check also fails while a gap is open, which raises no alarm yet.
+    wait_until("the journals cover the time since the backup", || async {
+        world.cluster.books_agree_since(&backup).await.then_some(())
+    })
+    .await;
+    let status = world.cli(0, &["status"]).await;
+    assert!(!status.contains("MuxJournalGap") && !status.contains("MuxJournalNeedsBackup"), "{status}");
+
+    world.step("a restore of that backup has the node's payment");
+    world.cluster.lose_replicas().await.unwrap();
+    let config = world.cluster.replicas[0].dir.join("muxd.toml");
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(config, format!("{text}\n[[join_files]]\npath = {file:?}\n")).unwrap();
+    let output = world.cluster.restore(&backup, &[]).await.unwrap();
+    assert!(output.contains("Recovered payments: 1 ") && !output.contains("GAP"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits for the fence in real time; the stage `long-tests` runs it"]
 async fn restores_take_the_join_file_of_a_node_that_the_recovery_file_lacks() {
     let mut world = start(1).await;

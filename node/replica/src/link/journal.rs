@@ -25,7 +25,10 @@ pub use log_copy::log_position;
 pub use proof::{KnownHtlcs, is_provable};
 pub(super) use writer::keep_journal;
 
-use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
+use cursor::Cursor;
+use gaps::BEFORE_FIRST_EVENT_MS;
+use mux_proto::mux::proxy::v1::journal_gap::Kind;
+use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJournalRequest};
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::command::ProposedHtlc;
@@ -109,10 +112,47 @@ impl ReceiptSource {
         }
         // Without its invoices, a cluster would fail accepted hold invoices, and settle paid stateless ones again.
         // A journal that does not respond has its own alarm, and must not stop payments.
-        if !self.is_journal_checked()
+        if (!self.is_journal_checked() || self.is_new_node())
             && let Ok(Some(status)) = client.update_journal(UpdateJournalRequest::default()).await
         {
             self.check_cursor(&status.cursor).await?;
+            self.close_gaps_of_new_node(client, &status).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether neither this cluster nor, as far as it knows, an earlier generation has had a session at the node.
+    fn is_new_node(&self) -> bool {
+        self.consensus.state().read(|state| {
+            state.front_node(&self.node).is_some_and(|front| front.last_session == 0)
+                && !state.is_known_to_restore(&self.node)
+        })
+    }
+
+    /// Dates the gaps that precede the node's first session so that every backup covers them, because the node has
+    /// received no payment yet. Once that session has begun, they look like the gaps of a journal that was lost.
+    async fn close_gaps_of_new_node(
+        &self,
+        client: &LndClient,
+        status: &JournalStatus,
+    ) -> Result<(), JournalError> {
+        let is_unused = self.key.as_ref().is_some_and(|key| Cursor::decode(&status.cursor, key).is_none())
+            && status.gaps.iter().all(|gap| gap.kind() != Kind::FencedSettle);
+        if !is_unused || !self.is_new_node() {
+            return Ok(());
+        }
+        // This replica may only be lagging.
+        self.consensus.read_barrier().await?;
+        if self.is_new_node() {
+            let close = CloseGaps {
+                revision: status.gap_revision,
+                time_ms: BEFORE_FIRST_EVENT_MS,
+                is_caught_up: false,
+            };
+            // If the call fails, the writer closes the gaps with the present time.
+            let _ = client
+                .update_journal(UpdateJournalRequest { close_gaps: Some(close), ..Default::default() })
+                .await;
         }
         Ok(())
     }

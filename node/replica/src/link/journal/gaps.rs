@@ -4,7 +4,8 @@ use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_raft::types::LogTimeMs;
 
-/// The log time with which a cluster closes gaps before its first event. All its backups cover them.
+/// The log time with which a cluster closes gaps before its first event, or before its first session at the node. All its
+/// backups cover them.
 pub(super) const BEFORE_FIRST_EVENT_MS: LogTimeMs = 1;
 
 /// Returns whether the gap may hide a payment that was decided at or after `since_ms`. `can_bypass` says whether the
@@ -16,8 +17,8 @@ pub fn gap_matters(gap: &JournalGap, since_ms: LogTimeMs, can_bypass: bool) -> b
         && gap.kind() != Kind::FencedSettle
 }
 
-/// Returns whether a cluster without events closed the gap after `since_ms`, by the proxy's clock. Such a cluster may
-/// have been bootstrapped after the one that made a backup was lost, so its log time does not date the gap.
+/// Returns whether a cluster that had not used the node closed the gap after `since_ms`, by the proxy's clock. Such a
+/// cluster may have been bootstrapped after the one that made a backup was lost, so its log time does not date the gap.
 #[doc(hidden)]
 pub fn is_late_bootstrap(gap: &JournalGap, since_ms: LogTimeMs, can_bypass: bool) -> bool {
     gap.covered_after_ms == BEFORE_FIRST_EVENT_MS && gap.to_ms > since_ms && gap_matters(gap, 0, can_bypass)
