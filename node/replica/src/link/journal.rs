@@ -20,8 +20,8 @@ mod writer;
 pub use fence::FenceView;
 pub(super) use fence::{FenceVerdicts, follow_fence, generation_source};
 pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};
-pub(super) use log_copy::copy_log;
 pub use log_copy::log_position;
+pub(super) use log_copy::{copy_log, excuse_late_copies};
 pub use proof::{KnownHtlcs, is_provable};
 pub(super) use writer::keep_journal;
 

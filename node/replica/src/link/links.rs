@@ -1,5 +1,5 @@
 use super::assign;
-use super::journal::{FenceVerdicts, FenceView};
+use super::journal::{FenceVerdicts, FenceView, excuse_late_copies};
 use super::node_locks::NodeLocks;
 use super::refusals::{RecentRefusals, RefusedHtlc};
 use super::status::LinkPhase;
@@ -232,7 +232,14 @@ impl Links {
 
     #[doc(hidden)]
     pub fn views(&self) -> Vec<FrontNodeView> {
-        self.running.read().values().map(|link| link.connection.view(&link.front)).collect()
+        let mut views: Vec<_> =
+            self.running.read().values().map(|link| link.connection.view(&link.front)).collect();
+        let copies = views.iter_mut().filter_map(|view| match &mut view.fence {
+            FenceView::Present(status) => status.log.as_mut(),
+            FenceView::Unknown | FenceView::Absent => None,
+        });
+        excuse_late_copies(copies.collect());
+        views
     }
 
     /// Returns the node's connection, if its link already has these addresses and certificates.

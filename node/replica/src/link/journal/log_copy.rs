@@ -4,10 +4,11 @@
 use super::cursor::Cursor;
 use super::fence::FenceView;
 use super::{JournalError, ReceiptSource};
+use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::proxy::v1::{AppendLogRequest, CloseGaps, JournalStatus};
 use mux_raft::backup::LogChunk;
 use mux_raft::machine::State;
-use mux_raft::types::LogIndex;
+use mux_raft::types::{LogIndex, LogTimeMs};
 use muxd_front_node::LndClient;
 use muxd_lightning::keys::JournalKey;
 use parking_lot::RwLock;
@@ -49,6 +50,30 @@ fn owns_link(source: &ReceiptSource) -> bool {
 #[doc(hidden)]
 pub fn log_position(status: &JournalStatus, key: &JournalKey) -> Option<(u64, LogIndex)> {
     Cursor::decode(&status.cursor, key).map(|cursor| (cursor.generation, cursor.after))
+}
+
+/// Clears `needs_backup` of a copy that only began after the last backup, as that of a new front node does, while
+/// another copy has the entries in between. A restore merges the copies, but each proxy knows only its own.
+pub(in crate::link) fn excuse_late_copies(copies: Vec<&mut JournalStatus>) {
+    let whole = copies.iter().filter(|copy| !copy.needs_backup);
+    let Some(covered_ms) = whole.filter_map(|copy| Cursor::time_of(&copy.cursor)).max() else { return };
+    for copy in copies {
+        if late_start_ms(copy).is_some_and(|start_ms| start_ms <= covered_ms) {
+            copy.needs_backup = false;
+        }
+    }
+}
+
+/// Returns the log time of a copy's first entry, if the copy's only hole since the last backup precedes that entry.
+fn late_start_ms(copy: &JournalStatus) -> Option<LogTimeMs> {
+    let first_write_ms = copy.gaps.iter().find(|gap| gap.kind() == Kind::NotStarted)?.covered_after_ms;
+    let mut holes = copy.gaps.iter().filter(|gap| {
+        matches!(gap.kind(), Kind::Pruned | Kind::Damaged | Kind::Skipped)
+            && gap.covered_after_ms > copy.backup_time_ms
+    });
+    let hole = holes.next()?;
+    let is_at_start = first_write_ms == 0 || hole.covered_after_ms <= first_write_ms;
+    (hole.kind() == Kind::Skipped && is_at_start && holes.next().is_none()).then_some(hole.covered_after_ms)
 }
 
 struct LogWriter<'a> {
@@ -107,6 +132,44 @@ impl LogWriter<'_> {
             last_index,
             skipped_until_ms: if is_skipping { chunk.first_time_ms().unwrap_or(time_ms) } else { 0 },
             close_gaps: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::mux::proxy::v1::JournalGap;
+
+    /// Returns a copy that was first written at log time 500, and last at `until_ms`.
+    fn copy(until_ms: LogTimeMs, holes: &[(Kind, LogTimeMs)]) -> JournalStatus {
+        let gaps = holes.iter().copied().chain([(Kind::NotStarted, 500)]).map(|(kind, covered_after_ms)| {
+            JournalGap { kind: kind.into(), covered_after_ms, ..Default::default() }
+        });
+        JournalStatus {
+            gaps: gaps.collect(),
+            cursor: [0, 0, until_ms, 0].map(u64::to_be_bytes).concat().into(),
+            needs_backup: !holes.is_empty(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_copy_that_began_after_the_backup_needs_no_backup_while_another_has_the_earlier_entries() {
+        let late = (Kind::Skipped, 400);
+        for (holes, other, needs_backup) in [
+            (vec![late], Some(copy(900, &[])), false),
+            (vec![late], None, true),
+            (vec![late], Some(copy(399, &[])), true),
+            (vec![late], Some(copy(900, &[late])), true),
+            (vec![late], Some(JournalStatus::default()), true),
+            (vec![late, (Kind::Damaged, 700)], Some(copy(900, &[])), true),
+            (vec![(Kind::Pruned, 400)], Some(copy(900, &[])), true),
+            (vec![(Kind::Skipped, 700)], Some(copy(900, &[])), true),
+        ] {
+            let mut copies: Vec<_> = [copy(900, &holes)].into_iter().chain(other).collect();
+            excuse_late_copies(copies.iter_mut().collect());
+            assert_eq!(copies[0].needs_backup, needs_backup, "{copies:?}");
         }
     }
 }
