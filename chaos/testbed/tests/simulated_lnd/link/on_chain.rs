@@ -1,7 +1,7 @@
 //! Tests that a link proves the claim of an HTLC whose zero-conf channel was opened and closed between two lookups.
 
 use super::lnd::{TestLnd, until};
-use super::payments::{TIME, TestScreener, hash, htlc};
+use super::payments::{AMOUNT, TIME, TestScreener, hash, htlc};
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, ForceCloseRequest, MineBlocksRequest, OpenChannelRequest, SetStageLimitRequest, Stage,
 };
@@ -30,13 +30,29 @@ impl ClaimFixture {
         Self { lnd, log, links }
     }
 
-    /// Opens a channel, has a payment settled on it, and force-closes it before the peer signs.
     async fn pay_and_close(&self, payment: u8) {
-        let (lnd, chan_id) = (&self.lnd, ALIAS + u64::from(payment));
+        let chan_id = ALIAS + u64::from(payment);
+        self.open_with_part(chan_id, payment, AMOUNT);
+        self.close(chan_id).await;
+    }
+
+    /// Opens a channel whose peer never signs, and adds an HTLC that is large enough for an output.
+    fn open_with_part(&self, chan_id: u64, payment: u8, outgoing_amount_msat: u64) {
+        let lnd = &self.lnd;
         lnd.run(Command::OpenChannel(OpenChannelRequest { chan_id, csv_delay: 360, ..Default::default() }));
         let limit = Stage::Mailbox.into();
         lnd.run(Command::SetStageLimit(SetStageLimitRequest { chan_id, limit, release_after_ms: 0 }));
-        lnd.add(AddHtlcRequest { chan_id, incoming_amount_msat: 1_000_000, ..htlc(payment) });
+        lnd.add(AddHtlcRequest {
+            chan_id,
+            incoming_amount_msat: 1_000_000,
+            outgoing_amount_msat,
+            ..htlc(payment)
+        });
+    }
+
+    /// Force-closes a channel once its HTLC is settled, and waits until the Raft log has that HTLC as on chain.
+    async fn close(&self, chan_id: u64) {
+        let lnd = &self.lnd;
         let is_answered = |on_chain: bool| {
             let htlcs = lnd.node.ledger().htlcs;
             let mut answers =
@@ -45,10 +61,16 @@ impl ClaimFixture {
         };
         until("the HTLC is settled", || is_answered(false)).await;
         lnd.run(Command::ForceClose(ForceCloseRequest { chan_id, ..Default::default() }));
-        let node = lnd.pubkey();
-        let is_recorded =
-            || self.log.state().read(|state| state.unresolved_htlcs(&node).all(|htlc| htlc.on_chain));
+        let is_recorded = || self.unresolved().contains(&(chan_id, true));
         until("the HTLC is settled on chain", || is_answered(true) && is_recorded()).await;
+    }
+
+    /// Returns the channel of each unresolved HTLC, and whether the HTLC is on chain.
+    fn unresolved(&self) -> Vec<(u64, bool)> {
+        let node = self.lnd.pubkey();
+        self.log.state().read(|state| {
+            state.unresolved_htlcs(&node).map(|htlc| (htlc.key.chan_id, htlc.on_chain)).collect()
+        })
     }
 
     fn mine(&self, blocks: u32) {
@@ -91,4 +113,23 @@ async fn a_replica_that_never_saw_the_zero_conf_channels_proves_their_claims() {
     let second = ClaimFixture::start(first.lnd, first.log).await;
     second.until_proved(1).await;
     second.until_proved(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_claim_of_an_equal_part_does_not_settle_a_part_whose_channel_lnd_has_lost() {
+    let (lost, kept) = (ALIAS, ALIAS + 1);
+    let first = ClaimFixture::start(TestLnd::start().await, Arc::new(LocalConsensus::new(1, TIME))).await;
+    first.open_with_part(lost, 1, AMOUNT / 2);
+    first.open_with_part(kept, 1, AMOUNT / 2);
+    first.close(lost).await;
+    first.links.stop().await;
+
+    // This node has the same key, but only one of the channels.
+    let second = ClaimFixture::start(TestLnd::start().await, first.log).await;
+    second.open_with_part(kept, 1, AMOUNT / 2);
+    second.close(kept).await;
+    second.mine(6);
+    second.lnd.run(Command::EndStream);
+    // The link verifies claims in the order of their channel ids.
+    until("only the lost part is unresolved", || second.unresolved() == [(lost, true)]).await;
 }

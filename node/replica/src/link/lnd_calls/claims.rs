@@ -35,6 +35,8 @@ pub(super) struct OnChainClaim {
     pub(super) htlc: Htlc,
     /// Whether LND has recorded the HTLC as settled on chain.
     pub(super) is_recorded: bool,
+    /// Whether the payment has a part in another channel of the node.
+    pub(super) is_split: bool,
 }
 
 /// Verifies the on-chain HTLCs that the resolution lookups (`finals`) publish. This is a separate task because it waits
@@ -83,7 +85,7 @@ struct ClaimVerifier<'a> {
 
 impl ClaimVerifier<'_> {
     async fn outcome(&mut self, claim: &OnChainClaim) -> Option<FinalOutcome> {
-        let OnChainClaim { htlc, is_recorded } = claim;
+        let OnChainClaim { htlc, is_recorded, .. } = claim;
         let reason = match self.prove(claim).await {
             Ok(Some(outcome)) => return Some(outcome),
             Ok(None) => "the blocks do not prove that LND's claim spent the output".to_owned(),
@@ -116,14 +118,20 @@ impl ClaimVerifier<'_> {
             return Ok(Some(FinalOutcome::Settled));
         }
         let chan_id = claim.htlc.key.chan_id;
-        let located = match self.scans.get(&chan_id).map(ChannelScan::is_exact) {
+        // Only LND's record proves that the channel is among the force-closed ones: LND may have lost its database, or
+        // have reported another part without a channel id. The claim of that part would then pass for this one.
+        let needs_exact = claim.is_split && !claim.is_recorded;
+        let located = match self.scans.get(&chan_id).map(|scan| scan.is_exact) {
             Some(true) => None,
-            // Another channel may be what prevents the proof.
-            Some(false) => ChannelScan::locate(&self.blocks, claim, tip).await?,
-            None => Box::pin(ChannelScan::locate_or_include(&self.blocks, claim, tip)).await?,
+            None if !needs_exact => {
+                Box::pin(ChannelScan::locate_or_include(&self.blocks, claim, tip)).await?
+            }
+            Some(false) | None => ChannelScan::locate(&self.blocks, claim, tip).await?,
         };
         self.scans.extend(located.map(|scan| (chan_id, scan)));
-        let Some(scan) = self.scans.get_mut(&chan_id) else { return Ok(None) };
+        let Some(scan) = self.scans.get_mut(&chan_id).filter(|scan| scan.is_exact || !needs_exact) else {
+            return Ok(None);
+        };
         let proof = scan.advance(&self.blocks, claim, tip).await?;
         Ok(conclude(proof, claim.is_recorded, tip))
     }

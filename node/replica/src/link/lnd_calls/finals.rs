@@ -9,6 +9,7 @@ use crate::link::core::HtlcId;
 use mux_proto::lnrpc::LookupHtlcResolutionResponse;
 use mux_raft::blocking::BlockingRunner;
 use mux_raft::consensus::Consensus;
+use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use mux_raft::types::{BlockHeight, NodePubkey};
@@ -159,7 +160,8 @@ impl ResolutionTracker<'_> {
                 let _ = findings.send(HtlcUpdate::OnChain(id)).await;
             }
             if is_recorded || (record.is_none() && htlc.on_chain && htlc.verdict == Some(Verdict::Settle)) {
-                claims.push(OnChainClaim { htlc, is_recorded });
+                let is_split = self.consensus.state().read(|state| has_part_in_other_channel(state, &htlc));
+                claims.push(OnChainClaim { htlc, is_recorded, is_split });
             }
             if let Some(outcome) = conclude(record, over).filter(|_| !is_recorded)
                 && findings.send(HtlcUpdate::Final(id, outcome)).await.is_err()
@@ -170,6 +172,11 @@ impl ResolutionTracker<'_> {
         self.claims.send_replace(claims);
         Ok(())
     }
+}
+
+fn has_part_in_other_channel(state: &State, htlc: &Htlc) -> bool {
+    let mut parts = state.sets_of(&htlc.hash).flat_map(|set| &set.parts);
+    parts.any(|part| part.node == htlc.key.node && part.chan_id != htlc.key.chan_id)
 }
 
 async fn fetch_resolved(client: &LndClient) -> Result<BTreeSet<u64>, LndError> {

@@ -47,6 +47,8 @@ impl BlockReader<'_> {
 }
 
 pub(super) struct ChannelScan {
+    /// Whether the scan follows the HTLC's own channel, and not all force-closed ones.
+    pub(super) is_exact: bool,
     spends: CommitmentSpends,
     first: BlockHeight,
     /// The height and hash of the last block that was read.
@@ -57,15 +59,11 @@ impl ChannelScan {
     /// Starts the scan a few blocks before `close_height`, because a reorg may move the commitment transaction.
     fn new(fundings: &[OutPoint], close_height: BlockHeight) -> Self {
         Self {
+            is_exact: true,
             spends: CommitmentSpends::new(fundings),
             first: close_height.saturating_sub(CONFIRMATIONS),
             last: None,
         }
-    }
-
-    /// Returns whether the scan follows only the HTLC's own channel.
-    pub(super) fn is_exact(&self) -> bool {
-        self.spends.channel_count() == 1
     }
 
     /// Starts a scan of the HTLC's channel. Returns `None` if its funding output is unknown, which lasts until LND lists
@@ -112,7 +110,8 @@ impl ChannelScan {
         // The list has the HTLC's channel, unless LND has resolved it in the meantime.
         match (Self::locate(blocks, claim, tip).await?, fundings) {
             (None, Some(fundings)) if !fundings.is_empty() => {
-                Self::search(blocks, &fundings, claim, tip).await.map(Some)
+                let scan = Self::search(blocks, &fundings, claim, tip).await?;
+                Ok(Some(Self { is_exact: false, ..scan }))
             }
             (located, _) => Ok(located),
         }
@@ -146,7 +145,7 @@ impl ChannelScan {
     pub(super) async fn advance(
         &mut self,
         blocks: &BlockReader<'_>,
-        OnChainClaim { htlc, is_recorded }: &OnChainClaim,
+        OnChainClaim { htlc, is_recorded, .. }: &OnChainClaim,
         tip: BlockHeight,
     ) -> Result<SpendProof, LndError> {
         if let Some((height, hash)) = &self.last

@@ -79,10 +79,6 @@ impl CommitmentSpends {
         }
     }
 
-    pub(super) fn channel_count(&self) -> usize {
-        self.fundings.len()
-    }
-
     pub(super) fn clear(&mut self) {
         self.fundings.values_mut().for_each(|is_found| *is_found = false);
         self.outputs.clear();
