@@ -39,9 +39,11 @@ impl Cursor {
         Some(Self { generation, after, time_ms })
     }
 
-    /// Returns the log time of an encoded cursor.
-    pub(super) fn time_of(bytes: &[u8]) -> Option<LogTimeMs> {
-        bytes.as_chunks::<8>().0.get(2).copied().map(u64::from_be_bytes)
+    /// Returns the log time of an encoded cursor, if it has the same seed and generation as `other`.
+    pub(super) fn time_if_same_log(bytes: &[u8], other: &[u8]) -> Option<LogTimeMs> {
+        let [generation, _, time_ms, seed] = bytes.as_chunks::<8>().0 else { return None };
+        let is_same = other.starts_with(generation) && other.ends_with(seed);
+        is_same.then_some(u64::from_be_bytes(*time_ms))
     }
 
     /// Returns whether a cluster that was never restored can have written the cursor. `event` is its first remaining
@@ -87,7 +89,8 @@ mod tests {
         let bytes = CURSOR.encode(own.journal());
         assert_eq!(hex::encode(&bytes[..24]), "000000000000000000000000000000050000000000000064");
         assert_eq!(Cursor::decode(&bytes, own.journal()), Some(CURSOR));
-        assert_eq!(Cursor::time_of(&bytes), Some(CURSOR.time_ms));
+        assert_eq!(Cursor::time_if_same_log(&bytes, &bytes), Some(CURSOR.time_ms));
+        assert_eq!(Cursor::time_if_same_log(&bytes, &CURSOR.encode(other.journal())), None);
         assert_eq!(Cursor::decode(&bytes, other.journal()), None);
         assert_eq!(Cursor::decode(&bytes[1..], own.journal()), None);
     }

@@ -53,12 +53,13 @@ pub fn log_position(status: &JournalStatus, key: &JournalKey) -> Option<(u64, Lo
 }
 
 /// Clears `needs_backup` of a copy that only began after the last backup, as that of a new front node does, while
-/// another copy has the entries in between. A restore merges the copies, but each proxy knows only its own.
+/// another copy of the same log has the entries in between. A restore merges the copies, but each proxy knows only its own.
 pub(in crate::link) fn excuse_late_copies(copies: Vec<&mut JournalStatus>) {
-    let whole = copies.iter().filter(|copy| !copy.needs_backup);
-    let Some(covered_ms) = whole.filter_map(|copy| Cursor::time_of(&copy.cursor)).max() else { return };
-    for copy in copies {
-        if late_start_ms(copy).is_some_and(|start_ms| start_ms <= covered_ms) {
+    let (short, whole): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.needs_backup);
+    for copy in short {
+        let covered_ms =
+            whole.iter().filter_map(|other| Cursor::time_if_same_log(&other.cursor, &copy.cursor)).max();
+        if late_start_ms(copy).zip(covered_ms).is_some_and(|(start_ms, covered_ms)| start_ms <= covered_ms) {
             copy.needs_backup = false;
         }
     }
@@ -157,9 +158,12 @@ mod tests {
     #[test]
     fn a_copy_that_began_after_the_backup_needs_no_backup_while_another_has_the_earlier_entries() {
         let late = (Kind::Skipped, 400);
+        let cursor = [7, 0, 900, 0].map(u64::to_be_bytes).concat().into();
+        let of_other_generation = JournalStatus { cursor, ..copy(900, &[]) };
         for (holes, other, needs_backup) in [
             (vec![late], Some(copy(900, &[])), false),
             (vec![late], None, true),
+            (vec![late], Some(of_other_generation), true),
             (vec![late], Some(copy(399, &[])), true),
             (vec![late], Some(copy(900, &[late])), true),
             (vec![late], Some(JournalStatus::default()), true),
