@@ -1,6 +1,6 @@
 //! Runs `muxd` and `muxcli` commands as separate processes, as an operator would.
 
-use super::{Cluster, ClusterError, ProcessError};
+use super::{Cluster, ClusterError, Executable, ProcessError};
 use std::{ffi::OsStr, net::SocketAddr, path::Path, process::Stdio, time::Duration};
 use tokio::process::Command;
 
@@ -39,7 +39,7 @@ impl Cluster {
         let config = self.replicas[at].dir.join("muxd.toml");
         let arguments = arguments.iter().map(S::as_ref);
         let target = [OsStr::new("__muxcli"), OsStr::new("--config"), config.as_os_str()];
-        self.run(target.into_iter().chain(arguments)).await
+        self.options.executable.run(target.into_iter().chain(arguments)).await
     }
 
     /// Runs `muxcli front-node add`.
@@ -67,13 +67,19 @@ impl Cluster {
     /// See [`Cluster::muxcli`].
     pub async fn muxd<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<CommandOutput, ClusterError> {
         let arguments = arguments.iter().map(S::as_ref);
-        self.run(std::iter::once(OsStr::new("__muxd")).chain(arguments)).await
+        self.options.executable.run(std::iter::once(OsStr::new("__muxd")).chain(arguments)).await
     }
+}
 
-    async fn run(&self, arguments: impl Iterator<Item = &OsStr>) -> Result<CommandOutput, ClusterError> {
+impl Executable {
+    /// Runs a command that exits on its own.
+    ///
+    /// # Errors
+    /// See [`Cluster::muxcli`].
+    pub async fn run(&self, arguments: impl Iterator<Item = &OsStr>) -> Result<CommandOutput, ClusterError> {
         let name = "command";
         let system = |source| ProcessError::System { name: name.to_owned(), source };
-        let mut child = Command::new(self.options.executable.path())
+        let mut child = Command::new(self.path())
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

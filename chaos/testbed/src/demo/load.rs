@@ -131,6 +131,12 @@ impl LoadGenerator {
         })
     }
 
+    /// Uses the cluster's current replicas and their clients from now on.
+    pub fn reconnect(&mut self, cluster: &Cluster) {
+        self.merchant = cluster.merchant();
+        self.replicas = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
+    }
+
     /// Spreads the payments over `payers` wallets with mission control, which avoid failed routes as LND does.
     #[must_use]
     pub fn remembering(self, payers: usize) -> Self {

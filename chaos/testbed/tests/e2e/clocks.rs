@@ -1,6 +1,6 @@
 //! Wrong clocks on most replicas and on the host of a restore. The front nodes' clocks are right.
 
-use crate::support::{SOON, TestCluster, wait_until};
+use crate::support::{TestCluster, wait_until};
 use lightning_invoice::Bolt11Invoice;
 use mux_proto::mux::v1::{AddInvoiceRequest, Invoice, InvoiceState};
 use mux_raft::types::{PaymentHash, Preimage};
@@ -17,16 +17,6 @@ pub(crate) fn is_now(time_ms: u64) -> bool {
 }
 
 impl TestCluster {
-    /// Stops all replicas, and starts them with these clock offsets.
-    pub(crate) async fn restart_with_clocks(&mut self, offsets_ms: &[i64]) {
-        for (replica, offset_ms) in self.cluster.replicas.iter_mut().zip(offsets_ms) {
-            replica.process.kill().await.unwrap();
-            replica.start_as.wall_offset_ms = *offset_ms;
-        }
-        (0..offsets_ms.len()).for_each(|at| self.cluster.restart_replica(at).unwrap());
-        self.cluster.wait_ready(SOON).await.unwrap();
-    }
-
     /// Waits until `muxcli doctor` has this finding about the time, or none.
     async fn wait_time_alarm(&self, words: Option<&str>) {
         wait_until(&format!("doctor says {words:?}"), || async {

@@ -43,3 +43,5 @@ mod security;
 mod stalled_logs;
 mod support;
 mod webhooks;
+
+const CLUSTERS_PER_CORE: usize = 2;

@@ -8,11 +8,10 @@ use mux_proto::lndsim::v1::Stage;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::cluster::ports;
-use mux_testbed::ledger::{PaymentOutcome, PaymentRecord};
+use mux_testbed::ledger::PaymentOutcome;
 use mux_testbed::payer::{PaymentDefect, PaymentPlan};
 use mux_testbed::receiver::{DeliveryFault, Receiver};
 use std::path::{Path, PathBuf};
-use tokio::task::JoinHandle;
 use tonic::{Code, Status, Streaming};
 
 const AMOUNT_MSAT: u64 = 400_000;
@@ -37,25 +36,6 @@ impl TestCluster {
         assert_eq!(record.settled_msat(), 0, "{record:?}");
     }
 
-    async fn hold_invoice(&self, preimage: &Preimage) -> String {
-        let payment_hash = preimage.payment_hash().0.to_vec().into();
-        let request = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, payment_hash, ..Default::default() };
-        self.cluster.replicas[0].client.add_invoice(request).await.unwrap().payment_request
-    }
-
-    pub(crate) async fn accept_hold(&mut self, preimage: &Preimage) -> JoinHandle<PaymentRecord> {
-        let paying = self.begin(PaymentPlan::new("held", self.hold_invoice(preimage).await, 2));
-        self.wait_state(preimage.payment_hash(), InvoiceState::Accepted).await;
-        paying
-    }
-
-    pub(crate) async fn settle_hold(&mut self, preimage: &Preimage, paying: JoinHandle<PaymentRecord>) {
-        self.wait_state(preimage.payment_hash(), InvoiceState::Accepted).await;
-        self.cluster.replicas[0].client.settle_with(preimage).await.unwrap();
-        assert_eq!(paying.await.unwrap().ends, [PaymentOutcome::Settled]);
-        self.wait_state(preimage.payment_hash(), InvoiceState::Settled).await;
-    }
-
     async fn resume(&self, settle_index: u64) -> Result<Streaming<Invoice>, Status> {
         let mut client = self.cluster.replicas[0].client.lightning.clone();
         Ok(client.subscribe_invoices(InvoiceSubscription { add_index: 0, settle_index }).await?.into_inner())
@@ -68,19 +48,6 @@ impl TestCluster {
             std::fs::remove_dir_all(replica.dir.join("data")).unwrap();
         }
         (0..self.cluster.replicas.len()).for_each(|at| self.cluster.restart_replica(at).unwrap());
-    }
-
-    /// Saves a backup that is newer than every gap of the journals.
-    pub(crate) async fn covering_backup(&self) -> PathBuf {
-        self.cluster.save_covering_backup(SOON).await.unwrap()
-    }
-
-    pub(crate) async fn restore_and_wait(&mut self, backup: &Path, flags: &[&str]) -> String {
-        let output = self.cluster.restore(backup, flags).await.unwrap();
-        println!("{output}");
-        self.cluster.wait_ready(SOON).await.unwrap();
-        self.reload().await;
-        output
     }
 }
 

@@ -4,6 +4,7 @@
 
 pub mod payments;
 mod permit;
+mod steps;
 
 pub use permit::cluster_permit;
 

@@ -1,7 +1,9 @@
 //! Limits how many clusters run at once, because replicas miss their heartbeats on an overloaded machine.
 //!
-//! One cluster per core may always run. A second one per core starts only while the processors have time to spare.
+//! One cluster per core may always run. More start only while the processors have time to spare, up to the test
+//! target's `CLUSTERS_PER_CORE`.
 
+use crate::CLUSTERS_PER_CORE;
 use std::{sync::LazyLock, time::Duration};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
@@ -15,11 +17,11 @@ const IDLE_PERCENT_MIN: u64 = 25;
 pub async fn cluster_permit() -> SemaphorePermit<'static> {
     static CORES: LazyLock<usize> =
         LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
-    static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * *CORES));
+    static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CLUSTERS_PER_CORE * *CORES));
     static QUEUE: Mutex<()> = Mutex::const_new(());
     let _turn = QUEUE.lock().await;
     let permit = PERMITS.acquire().await.unwrap();
-    while PERMITS.available_permits() < *CORES {
+    while PERMITS.available_permits() < (CLUSTERS_PER_CORE - 1) * *CORES {
         if idle_percent().await >= IDLE_PERCENT_MIN {
             break;
         }
