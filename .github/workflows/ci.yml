@@ -57,7 +57,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [long-tests, simulation, mutants, nemesis, storage, upgrade, applications, dashboards, fuzz, bench]
+        stage: [long-tests, simulation, mutants, nemesis, storage, upgrade, applications, dashboards, alarms, fuzz, bench]
     steps:
       - uses: actions/checkout@v4
         with:

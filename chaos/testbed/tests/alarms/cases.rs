@@ -1,0 +1,44 @@
+//! The table of faults, with one file per group of areas. A row is a function that returns a [`Case`].
+
+use crate::case::Case;
+use crate::entry::Entry;
+
+/// A row's name and its function.
+type Row = (&'static str, fn() -> Case);
+
+/// Lists a file's rows in `ROWS`, and makes a test of each.
+macro_rules! rows {
+    ($($name:ident),+ $(,)?) => {
+        pub(super) const ROWS: &[super::Row] = &[$((stringify!($name), $name as fn() -> Case)),+];
+
+        mod row {
+            $(
+                #[test]
+                #[ignore = "needs Prometheus; the stage `alarms` runs it"]
+                fn $name() {
+                    crate::driver::run(super::$name());
+                }
+            )+
+        }
+    };
+}
+
+mod nodes;
+mod payments;
+mod replicas;
+
+fn all() -> Vec<Row> {
+    [replicas::ROWS, nodes::ROWS, payments::ROWS].concat()
+}
+
+#[test]
+fn every_row_has_a_known_alarm_a_cause_and_a_remedy() {
+    for (name, row) in all() {
+        let case = row();
+        assert!(case.cause.is_some() && case.remedy.is_some(), "{name} needs a cause and a remedy");
+        let (usual, fewer) = (Entry::of(case.alarm).surfaces, case.only_on);
+        let surfaces = fewer.unwrap_or(usual);
+        assert!(!surfaces.is_empty() && surfaces.iter().all(|one| usual.contains(one)), "{name}");
+        assert_eq!(case.volume_megabytes.is_some(), name.contains("small_volume"), "{name}");
+    }
+}
