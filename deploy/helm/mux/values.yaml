@@ -235,7 +235,7 @@ monitoring:
   labels: {}
   runbookUrl: ""
   # MuxReceivableLow fires if the cluster cannot receive a payment of this size, or could not after losing one of several front
-  # nodes. 0 disables the alert.
+  # nodes. 0 disables the alert. A change restarts the replicas.
   minReceivableSat: 100000
 
 backup:

@@ -12,6 +12,7 @@ mod external;
 mod host;
 mod join_files;
 mod load;
+mod monitoring;
 mod names;
 pub(crate) mod payees;
 mod paying;
@@ -27,6 +28,7 @@ pub use host::DataDirOwner;
 #[doc(hidden)]
 pub use join_files::DefinitionSources;
 pub use load::CheckedConfig;
+pub use monitoring::Monitoring;
 pub use muxd_common::config::{ALIAS_LEN_MAX, wrong_alias};
 pub use muxd_common::config::{ConfigError, Problem};
 pub use muxd_common::logs::{Log, LogFormat};

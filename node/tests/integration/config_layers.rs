@@ -77,6 +77,21 @@ fn flags_override_the_environment_which_overrides_the_file() {
     assert!(by_flag.contains("replica 2 of \"bank\""), "{by_flag}");
 }
 
+#[test]
+fn the_charts_receivable_threshold_applies_unless_the_key_is_set() {
+    let (_dir, config) = replica_config();
+    let chart = [("MUXD_MIN_RECEIVABLE_SAT", "25000000")];
+    for (environment, flags, sat) in [
+        (&[][..], &["--print-config"][..], 100_000),
+        (&chart[..], &["--print-config"][..], 25_000_000),
+        (&chart[..], &["--print-config", "--set", "monitoring.min_receivable_sat=0"][..], 0),
+    ] {
+        let printed = String::from_utf8(check(&config, environment, flags).stdout).unwrap();
+        let printed: toml::Table = printed.parse().unwrap();
+        assert_eq!(printed["monitoring"]["min_receivable_sat"].as_integer(), Some(sat));
+    }
+}
+
 /// The pods of a StatefulSet share one configuration file and differ only in their names.
 #[test]
 fn the_replica_id_is_derived_from_the_pod_name() {

@@ -94,6 +94,11 @@ spec:
         {{- end }}
         - name: MUXD_WAIT_FOR_SPARE
           value: "true"
+        {{- /* Not a MUX__ variable, because an older image would refuse the key. */}}
+        {{- if hasKey .Values.monitoring "minReceivableSat" }}
+        - name: MUXD_MIN_RECEIVABLE_SAT
+          value: {{ int64 .Values.monitoring.minReceivableSat | quote }}
+        {{- end }}
         - name: MUXD_BOOTSTRAP_RECORDS
           value: /etc/mux/bootstrap
         {{- if $token }}

@@ -2,6 +2,7 @@
 
 use super::EXAMPLE;
 use super::join_files::{self, DefinitionSources, JoinOrigins};
+use super::monitoring::Monitoring;
 use super::print::{self, ValueSources};
 use super::read::{ParsedConfig, read};
 use super::sections::Config;
@@ -75,6 +76,7 @@ impl CheckedConfig {
     pub fn into_config(mut self) -> Result<Config, ConfigError> {
         // Such a program treats the nodes of initial join files as configured.
         self.security.definition = DefinitionSources::default();
+        self.security.monitoring = Monitoring::default();
         if self.security != Security::default() {
             let wrong = "this program does not apply the section";
             let section = if self.security.paying_nodes.is_empty() { "security" } else { "paying_nodes" };

@@ -32,6 +32,8 @@ pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources
         words.map(|(at, word)| if at == 0 { mask::text(word) } else { "(masked)".to_owned() }).collect();
     let paying = Value::try_from(&security.paying_nodes).expect("serializing the blocks should not fail");
     table.insert("paying_nodes".into(), paying);
+    let sat = Value::Integer(i64::try_from(security.monitoring.min_receivable_sat).unwrap_or(i64::MAX));
+    table.insert("monitoring".into(), Value::Table(Table::from_iter([("min_receivable_sat".into(), sat)])));
     let definition = &security.definition;
     let DefinitionSources { initial_files, initial_zone, has_webhook_networks, .. } = definition;
     if let Some(Value::Table(webhooks)) = table.get_mut("webhooks").filter(|_| !*has_webhook_networks) {

@@ -1,6 +1,7 @@
 //! Deserializes a replica's [`Config`] from the merged values of the file, the environment and the flags.
 
 use super::join_files::JoinBlock;
+use super::monitoring;
 use super::sections::{Config, FrontNode, Lnurl, Telemetry};
 use super::security::Security;
 use figment::value::{Dict, Value};
@@ -34,6 +35,7 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
     let is_command_given = given.get("security").is_some_and(has_seed_command);
     let mut security: Security = reader.section(&mut given, "security");
     security.paying_nodes = reader.tables(&mut given, "paying_nodes");
+    security.monitoring = monitoring::read(&mut reader, &mut given);
     security.definition.has_webhook_networks =
         given.get("webhooks").is_some_and(|webhooks| webhooks.find_ref("allow").is_some());
     if let Some(Value::Dict(_, cluster)) = given.get_mut("cluster") {

@@ -1,6 +1,7 @@
 //! The `[security]` section: revoked credentials, client certificates and the source of the seed.
 
 use super::join_files::DefinitionSources;
+use super::monitoring::Monitoring;
 use super::paying::{self, PayingNode};
 use super::sections::Config;
 use super::seed_command;
@@ -32,6 +33,9 @@ pub struct Security {
     #[doc(hidden)]
     #[serde(skip)]
     pub definition: DefinitionSources,
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub monitoring: Monitoring,
 }
 
 impl Default for Security {
@@ -43,6 +47,7 @@ impl Default for Security {
             seed_command: Vec::new(),
             paying_nodes: Vec::new(),
             definition: DefinitionSources::default(),
+            monitoring: Monitoring::default(),
         }
     }
 }

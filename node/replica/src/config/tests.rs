@@ -87,6 +87,7 @@ fn the_example_documents_every_key_and_no_other() {
     let config = Config::load(&file, &[]).unwrap();
     let mut written = toml::Table::try_from(&config).unwrap();
     written.insert("security".into(), toml::Value::try_from(Security::default()).unwrap());
+    written.insert("monitoring".into(), toml::Value::try_from(Monitoring::default()).unwrap());
     let written = toml::Value::Table(written);
     let example: toml::Value = full_example().parse::<toml::Table>().unwrap().into();
     let mut keys = Vec::new();
