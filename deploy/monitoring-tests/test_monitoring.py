@@ -98,7 +98,8 @@ def test_every_panel_has_data_and_a_single_failed_payment_shows(stack, shop, tmp
 
     until("every panel has data", lambda: not empty())
     # These depend on the machine that runs the test.
-    assert stack.alerts("pending|firing") <= {"MuxRoomEnds", "MuxSlow", "MuxJournalVolatile"}
+    of_machine = {"MuxRoomEnds", "MuxSlow", "MuxJournalVolatile"}
+    until("no other alert is pending", lambda: stack.alerts("pending|firing") <= of_machine)
     assert not stack.alerts()
     assert set(stack.panel("cluster", "Replication lag")) == set(REPLICAS)
     assert stack.panel("payments", "Availability") == {"": 1}

@@ -8,6 +8,8 @@
 
 mod add_invoice;
 mod addresses;
+#[doc(hidden)]
+pub mod alarms;
 mod applications;
 mod audit_detail;
 mod backup;
@@ -29,7 +31,6 @@ mod guarantees;
 mod hints;
 mod htlcs;
 mod invoices;
-mod journal_alarms;
 mod last_backup;
 mod ledger;
 mod lnd;

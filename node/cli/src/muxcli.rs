@@ -25,6 +25,7 @@ mod endpoint;
 mod export;
 mod failover;
 mod failure;
+mod finding;
 mod firewall;
 mod front_node;
 mod gaps;

@@ -27,9 +27,9 @@ async fn close_after_response(mut response: Response) -> Response {
     response
 }
 
-/// Renders all metrics in the Prometheus text format.
-pub fn metrics_page(metrics: &PrometheusHandle) -> Response {
-    ([(CONTENT_TYPE, METRICS_TYPE)], metrics.render()).into_response()
+/// Renders all metrics in the Prometheus text format, followed by `more` in the same format.
+pub fn metrics_page(metrics: &PrometheusHandle, more: &str) -> Response {
+    ([(CONTENT_TYPE, METRICS_TYPE)], metrics.render() + more).into_response()
 }
 
 struct LimitedListener {

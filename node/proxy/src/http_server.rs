@@ -19,7 +19,7 @@ pub(super) fn serve(
     slot_status: watch::Receiver<InterceptorSlotStatus>,
 ) -> std::io::Result<HttpServer> {
     let router = liveness()
-        .route("/metrics", get(move || std::future::ready(metrics_page(&metrics))))
+        .route("/metrics", get(move || std::future::ready(metrics_page(&metrics, ""))))
         .route("/readyz", get(ready))
         .with_state(slot_status);
     HttpServer::start(listener, router)

@@ -1,36 +1,299 @@
 # Alert rules for the Lightning multiplexer. Each alert has a runbook in deploy/runbooks.
+# Generated from node/api/src/handlers/alarms/areas by `MUX_WRITE_RULES=1 cargo test -p muxd-api catalogue`.
+#
 # `critical` means that payments are failing or funds are at risk now. `warning` needs a response on the same day.
 # The labels `job` and `namespace` (if present) identify a cluster, so all replicas of one cluster must have the same values.
 # The `instance` label names a replica. Rules map a `peer` id to it through mux_replica_info, and keep the id if that is missing.
+# What an `isolated` replica reports about the cluster counts only if no replica has a quorum.
+# A clause with `mux_ready unless mux_alarm_checks_total` applies only while a replica runs a version before 0.9.0.
 groups:
   - name: mux
     rules:
       - alert: MuxNoQuorum
-        # The second clause fires if replicas reported metrics within the last hour but none does now.
         expr: |
-          max by (job, namespace) (mux_raft_has_quorum) == 0
-          or
-          group by (job, namespace) (last_over_time(mux_raft_has_quorum[1h])) unless group by (job, namespace) (mux_raft_has_quorum)
+          max by (job, namespace) (mux_alarm_active{name="MuxNoQuorum",isolated=""}
+          or mux_alarm_active{name="MuxNoQuorum"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or max by (job, namespace) (mux_raft_has_quorum) == 0
+          or group by (job, namespace) (last_over_time(mux_raft_has_quorum[1h])) unless group by (job, namespace) (mux_raft_has_quorum)
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the cluster has no quorum and cannot accept new payments"
           runbook_url: deploy/runbooks/MuxNoQuorum.md
 
-      - alert: MuxNoStream
-        # Only a leader reports the first metric, so the second clause covers a cluster without a quorum.
+      - alert: MuxReplicaMissing
         expr: |
-          (
-            max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10
-            or
-            max by (job, namespace, node) (max_over_time(mux_lnd_stream_up[30s])) == 0
-            and on (job, namespace) max by (job, namespace) (mux_raft_has_quorum) == 0
-          )
+          max by (job, namespace) (mux_alarm_active{name="MuxReplicaMissing",isolated=""}
+          or mux_alarm_active{name="MuxReplicaMissing"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or sum by (job, namespace) (mux_ready) < (max by (job, namespace) (mux_raft_members)
+          or 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries)))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a replica is not ready; another failure may stop the cluster"
+          runbook_url: deploy/runbooks/MuxReplicaMissing.md
+
+      - alert: MuxStateDiffers
+        expr: |
+          max by (job, namespace, peer) (mux_alarm_active{name="MuxStateDiffers",isolated=""}
+          or mux_alarm_active{name="MuxStateDiffers"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          * on (job, namespace, peer) group_left (instance) (topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) group by (job, namespace, peer) (mux_alarm_active{name="MuxStateDiffers"}))
+          or ((max by (job, namespace, peer) (mux_state_differs) > 0)
+          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_state_differs) > 0))
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the state of replica {{ or $labels.instance $labels.peer }} has diverged, and the leader ordered it to stop"
+          runbook_url: deploy/runbooks/MuxStateDiffers.md
+
+      - alert: MuxLogLinesDropped
+        expr: |
+          max without (name, severity, area, peer) (mux_alarm_active{name="MuxLogLinesDropped"}
+          and on (job, namespace, instance, peer) mux_replica_info)
+          or increase(mux_dropped_log_lines_total[10m]) > 0 unless on (job, namespace, instance) mux_ready
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} dropped {{ $labels.kind }} lines"
+          runbook_url: deploy/runbooks/MuxLogLinesDropped.md
+
+      - alert: MuxChecksStopped
+        expr: |
+          group by (job, namespace, instance) (mux_build_info{version!~"0[.][0-8][.].*"})
+          unless on (job, namespace, instance) changes(mux_alarm_checks_total[5m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} does not run its checks, so alerts may be missing"
+          runbook_url: deploy/runbooks/MuxChecksStopped.md
+
+      - alert: MuxApiFails
+        expr: |
+          sum by (job, namespace) (
+          rate(mux_grpc_server_handled_total{code=~"Unavailable|Aborted|Internal|DataLoss|DeadlineExceeded"}[5m])
+          or rate(mux_grpc_server_handled_total{code="Unknown",method!~"(lnrpc|invoicesrpc)[.].*"}[5m]))
+          / sum by (job, namespace) (rate(mux_grpc_server_handled_total{code!="Cancelled"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of API calls are failing"
+          runbook_url: deploy/runbooks/MuxApiFails.md
+
+      - alert: MuxSlow
+        expr: |
+          label_replace(histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(mux_log_fsync_duration_seconds_bucket[5m]))) > 0.5, "what", "disk", "", "")
+          or label_replace((histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15)
+          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) (histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15),
+          "what", "network", "", "")
+          or label_replace(max by (job, namespace) (increase(mux_raft_elections_total[15m])) > 5, "what", "elections", "", "")
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: Raft commits are delayed by the {{ $labels.what }} ({{ or $labels.instance $labels.peer }})"
+          runbook_url: deploy/runbooks/MuxSlow.md
+
+      - alert: MuxZoneMajority
+        expr: |
+          max by (job, namespace, zone) (mux_alarm_active{name="MuxZoneMajority",isolated=""}
+          or mux_alarm_active{name="MuxZoneMajority"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace, zone) (mux_zone_voters
+          > on (job, namespace, instance) group_left () (mux_raft_voters > 1 and mux_raft_has_quorum == 1) / 2))
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: zone {{ $labels.zone }} holds a majority of the voters, so losing it would stop the cluster"
+          runbook_url: deploy/runbooks/MuxZoneMajority.md
+
+      - alert: MuxVersionsDiffer
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxVersionsDiffer",isolated=""}
+          or mux_alarm_active{name="MuxVersionsDiffer"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (count by (job, namespace) (count by (job, namespace, version) (mux_build_info)) > 1)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 4h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: replicas have been running different versions for 4 hours"
+          runbook_url: deploy/runbooks/MuxVersionsDiffer.md
+
+      - alert: MuxConfigurationDiffers
+        expr: |
+          max by (job, namespace, key) (mux_alarm_active{name="MuxConfigurationDiffers",isolated=""}
+          or mux_alarm_active{name="MuxConfigurationDiffers"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.key }} differs between the replicas; muxcli status names them"
+          runbook_url: deploy/runbooks/MuxConfigurationDiffers.md
+
+      - alert: MuxDefinitionRejected
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxDefinitionRejected",isolated=""}
+          or mux_alarm_active{name="MuxDefinitionRejected"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: a privileged record in the Raft log has a wrong MAC, and is ignored"
+          runbook_url: deploy/runbooks/MuxDefinitionRejected.md
+
+      - alert: MuxClockWrong
+        expr: |
+          max by (job, namespace, peer) (mux_alarm_active{name="MuxClockWrong",isolated=""}
+          or mux_alarm_active{name="MuxClockWrong"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          * on (job, namespace, peer) group_left (instance) (topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) group by (job, namespace, peer) (mux_alarm_active{name="MuxClockWrong"}))
+          or ((max by (job, namespace, peer) (mux_raft_clock_differs) > 0)
+          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_raft_clock_differs) > 0))
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the clock of replica {{ or $labels.instance $labels.peer }} is wrong"
+          runbook_url: deploy/runbooks/MuxClockWrong.md
+
+      - alert: MuxTimeWrong
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxTimeWrong",isolated=""}
+          or mux_alarm_active{name="MuxTimeWrong"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the replicas' clocks differ from the cluster's time or a front node's clock"
+          runbook_url: deploy/runbooks/MuxTimeWrong.md
+
+      - alert: MuxCertificateEnds
+        expr: |
+          max by (job, namespace, certificate) (mux_alarm_active{name="MuxCertificateEnds",isolated=""}
+          or mux_alarm_active{name="MuxCertificateEnds"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) - time() < 14 * 86400)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} expires within 14 days, or has expired"
+          runbook_url: deploy/runbooks/MuxCertificateEnds.md
+
+      - alert: MuxReloadFails
+        expr: |
+          max without (name, severity, area, peer) (mux_alarm_active{name="MuxReloadFails"}
+          and on (job, namespace, instance, peer) mux_replica_info)
+          or (increase(mux_reload_failures_total[10m]) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} cannot load a new certificate or macaroon"
+          runbook_url: deploy/runbooks/MuxReloadFails.md
+
+      - alert: MuxCredentialKeyMissing
+        expr: |
+          max without (name, severity, area, peer) (mux_alarm_active{name="MuxCredentialKeyMissing"}
+          and on (job, namespace, instance, peer) mux_replica_info)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} lacks the credential key, so it accepts no macaroon"
+          runbook_url: deploy/runbooks/MuxCredentialKeyMissing.md
+
+      - alert: MuxDataLost
+        expr: |
+          max without (name, severity, area, peer) (mux_alarm_active{name="MuxDataLost"}
+          and on (job, namespace, instance, peer) mux_replica_info)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the files of {{ $labels.instance }} were deleted or replaced; do not restart it yet"
+          runbook_url: deploy/runbooks/MuxDataLost.md
+
+      - alert: MuxDiskReserve
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxDiskReserve",severity="critical",isolated=""}
+          or mux_alarm_active{name="MuxDiskReserve",severity="critical"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: disk space is low, so the cluster refuses new work"
+          runbook_url: deploy/runbooks/MuxDiskReserve.md
+
+      - alert: MuxRoomEnds
+        expr: |
+          max without (name, severity, area, peer) (mux_alarm_active{name="MuxRoomEnds"}
+          and on (job, namespace, instance, peer) mux_replica_info)
+          or label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")
+          or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")
+          or (label_replace(mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
+          "what", "disk", "", ""))
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} has little of its {{ $labels.what }} left{{ if eq $labels.what `disk` }}{{ with printf `mux_disk_full_in_seconds{job=%q,namespace=%q,instance=%q} < Inf` $labels.job $labels.namespace $labels.instance | query }}, which lasts {{ . | first | value | humanizeDuration }} at the current rate{{ end }}{{ end }}"
+          runbook_url: deploy/runbooks/MuxRoomEnds.md
+
+      - alert: MuxBackupOld
+        expr: |
+          (time() - max by (namespace, cronjob) (
+          kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400)
+          or on (namespace) (max by (job, namespace) (mux_alarm_active{name="MuxBackupOld",isolated=""}
+          or mux_alarm_active{name="MuxBackupOld"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
+          and on (job) mux_ready{namespace=""} offset 1d)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cronjob }}{{ $labels.job }}: no backup has succeeded for a day"
+          runbook_url: deploy/runbooks/MuxBackupOld.md
+
+      - alert: MuxRestoreIncomplete
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxRestoreIncomplete",isolated=""}
+          or mux_alarm_active{name="MuxRestoreIncomplete"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace) (mux_restore_gaps) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the restore may have missed payments; reconcile them and accept the gaps"
+          runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
+
+      - alert: MuxNoStream
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxNoStream",node!="",isolated=""}
+          or mux_alarm_active{name="MuxNoStream",node!=""} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or max by (job, namespace, node) (max_over_time(mux_lnd_stream_up[30s])) == 0
+          and on (job, namespace) max by (job, namespace) (mux_raft_has_quorum) == 0
           unless on (job, namespace, node) mux_front_node_removed == 1
+          or (max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10 unless on (job, namespace, node) mux_front_node_removed == 1)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: no replica holds the interceptor stream of LND {{ $labels.node }}, so it fails every new HTLC"
           runbook_url: deploy/runbooks/MuxNoStream.md
+
+      - alert: MuxFrontNodeUnused
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxFrontNodeUnused",isolated=""}
+          or mux_alarm_active{name="MuxFrontNodeUnused"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace, node) (mux_front_node_healthy) == 0 unless on (job, namespace, node) mux_front_node_removed == 1)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the route hints of new invoices omit LND {{ $labels.node }}"
+          runbook_url: deploy/runbooks/MuxFrontNodeUnused.md
+
+      - alert: MuxLinkDown
+        expr: |
+          max by (job, namespace, peer, node) (mux_alarm_active{name="MuxLinkDown",isolated=""}
+          or mux_alarm_active{name="MuxLinkDown"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          * on (job, namespace, peer) group_left (instance) (topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) group by (job, namespace, peer) (mux_alarm_active{name="MuxLinkDown"}))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: replica {{ or $labels.instance $labels.peer }} cannot use LND {{ $labels.node }}"
+          runbook_url: deploy/runbooks/MuxLinkDown.md
 
       - alert: MuxProxyAway
         expr: |
@@ -42,47 +305,232 @@ groups:
           summary: "{{ $labels.instance }}: HTLCs are failing or waiting because the proxy is disconnected from {{ $labels.client }}"
           runbook_url: deploy/runbooks/MuxProxyAway.md
 
-      - alert: MuxPaymentNearDeadline
-        expr: min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10
+      - alert: MuxProxyNoStandby
+        expr: |
+          mux_proxy_standbys == 0 and mux_proxy_seat_held == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the proxy has no standby, so a crash would fail payments"
+          runbook_url: deploy/runbooks/MuxProxyNoStandby.md
+
+      - alert: MuxFirewallDegraded
+        expr: |
+          (mux_firewall_degraded == 1)
+          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxFirewallDegraded",isolated=""}
+          or mux_alarm_active{name="MuxFirewallDegraded"} unless on (job, namespace) mux_raft_has_quorum == 1))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ or $labels.instance $labels.node }}: the firewall cannot apply its rules, or cannot keep them across a restart"
+          runbook_url: deploy/runbooks/MuxFirewallDegraded.md
+
+      - alert: MuxFirewallRejects
+        expr: |
+          (sum by (job, namespace, instance, action) (increase(mux_firewall_limited_total{action=~"rejected|would_reject",rule!="block"}[15m])) > 10)
+          / on (job, namespace, instance) group_left () (sum by (job, namespace, instance) (increase(mux_firewall_forwards_total[15m]))
+          + sum by (job, namespace, instance) (increase(mux_firewall_limited_total{action="rejected",rule!="block"}[15m]))) > 0.1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the firewall {{ if eq $labels.action `rejected` }}rejects{{ else }}would reject{{ end }} {{ $value | humanizePercentage }} of forwards"
+          runbook_url: deploy/runbooks/MuxFirewallRejects.md
+
+      - alert: MuxChannelJammed
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxChannelJammed",isolated=""}
+          or mux_alarm_active{name="MuxChannelJammed"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: no payment can arrive through a channel of LND {{ $labels.node }}, because all its HTLC slots are in use"
+          runbook_url: deploy/runbooks/MuxChannelJammed.md
+
+      - alert: MuxChannelsUnderPressure
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxChannelsUnderPressure",isolated=""}
+          or mux_alarm_active{name="MuxChannelsUnderPressure"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or max by (job, namespace, node) (max_over_time(mux_channels_under_pressure[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: incomplete payments use their whole share of the HTLC slots on a channel of LND {{ $labels.node }}"
+          runbook_url: deploy/runbooks/MuxChannelsUnderPressure.md
+
+      - alert: MuxChannelUnverified
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxChannelUnverified",isolated=""}
+          or mux_alarm_active{name="MuxChannelUnverified"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace, node) (mux_front_node_unverified_channels) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: LND {{ $labels.node }} has a channel that cannot carry hold invoices until LND restarts"
+          runbook_url: deploy/runbooks/MuxChannelUnverified.md
+
+      - alert: MuxJournalFailing
+        expr: |
+          (max_over_time(mux_proxy_journal_failing[1m]) == 1)
+          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalFailing",isolated=""}
+          or mux_alarm_active{name="MuxJournalFailing"} unless on (job, namespace) mux_raft_has_quorum == 1))
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ or $labels.instance $labels.node }}: the proxy cannot write its receipt journal"
+          runbook_url: deploy/runbooks/MuxJournalFailing.md
+
+      - alert: MuxJournalVolatile
+        expr: |
+          (mux_proxy_journal_volatile == 1)
+          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalVolatile",isolated=""}
+          or mux_alarm_active{name="MuxJournalVolatile"} unless on (job, namespace) mux_raft_has_quorum == 1))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ or $labels.instance $labels.node }}: the receipt journal is not on persistent storage"
+          runbook_url: deploy/runbooks/MuxJournalVolatile.md
+
+      - alert: MuxJournalNeedsBackup
+        expr: |
+          (mux_proxy_journal_needs_backup == 1 or mux_proxy_log_copy_needs_backup == 1)
+          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalNeedsBackup",isolated=""}
+          or mux_alarm_active{name="MuxJournalNeedsBackup"} unless on (job, namespace) mux_raft_has_quorum == 1))
         for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ or $labels.instance $labels.node }}: take a backup, because the journal will soon lack data that a restore needs"
+          runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
+
+      - alert: MuxJournalGap
+        expr: |
+          (mux_proxy_journal_gaps{kind!="slot_not_held"} > 0)
+          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalGap",isolated=""}
+          or mux_alarm_active{name="MuxJournalGap"} unless on (job, namespace) mux_raft_has_quorum == 1))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ or $labels.instance $labels.node }}: the receipt journal has a gap{{ with $labels.kind }} ({{ . }}){{ end }}; take a backup"
+          runbook_url: deploy/runbooks/MuxJournalGap.md
+
+      - alert: MuxClusterFenced
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxClusterFenced",isolated=""}
+          or mux_alarm_active{name="MuxClusterFenced"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or max by (job, namespace) (mux_fenced_nodes) > 0
+        for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: LND {{ $labels.node }} will automatically fail a held payment in {{ $value }} blocks"
-          runbook_url: deploy/runbooks/MuxPaymentNearDeadline.md
+          summary: "{{ $labels.job }}: a proxy serves another generation of this cluster"
+          runbook_url: deploy/runbooks/MuxClusterFenced.md
+
+      - alert: MuxGuaranteeOff
+        expr: |
+          max by (job, namespace, cause) (mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",isolated=""}
+          or mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a guarantee does not hold ({{ $labels.cause }}); muxcli status gives the remedy"
+          runbook_url: deploy/runbooks/MuxGuaranteeOff.md
+
+      - alert: MuxReceivableLow
+        expr: |
+          max by (job, namespace, when) (mux_alarm_active{name="MuxReceivableLow",isolated=""}
+          or mux_alarm_active{name="MuxReceivableLow"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (label_replace(max by (job, namespace) (mux_receivable_msat) / 1000 < 100000, "when", "now", "", "")
+          and on (job, namespace) max by (job, namespace) (mux_front_node_healthy) == 1
+          or on (job, namespace)
+          label_replace(max by (job, namespace) (mux_receivable_after_loss_msat) / 1000 < 100000, "when", "after losing one front node", "", "")
+          and on (job, namespace) sum by (job, namespace) (max by (job, namespace, node) (mux_front_node_healthy)) > 1)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the largest receivable payment is below the threshold {{ $labels.when }}"
+          runbook_url: deploy/runbooks/MuxReceivableLow.md
+
+      - alert: MuxOfferUnreachable
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxOfferUnreachable",isolated=""}
+          or mux_alarm_active{name="MuxOfferUnreachable"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (min by (job, namespace) (mux_offers_active{working_paths="none"} and on (job, namespace, instance) mux_raft_has_quorum == 1) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: payers cannot reach an active offer"
+          runbook_url: deploy/runbooks/MuxOfferUnreachable.md
+
+      - alert: MuxOfferSinglePath
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxOfferSinglePath",isolated=""}
+          or mux_alarm_active{name="MuxOfferSinglePath"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace) (mux_offers_active{working_paths="one"}) > 0
+          and min by (job, namespace) (sum without (working_paths) (mux_offers_active{working_paths!="several"})
+          and on (job, namespace, instance) mux_raft_has_quorum == 1) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: only one path works for an active offer"
+          runbook_url: deploy/runbooks/MuxOfferSinglePath.md
 
       - alert: MuxMoneyAtStake
         expr: |
-          sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
-          or
-          label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
-          or
-          label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
-          or
-          label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", "")
+          max by (job, namespace, alarm, node) (mux_alarm_active{name="MuxMoneyAtStake",alarm!="in_doubt",isolated=""}
+          or mux_alarm_active{name="MuxMoneyAtStake",alarm!="in_doubt"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
+          or label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
+          or label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
+          or label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", ""))
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: funds are at risk and a payment needs an operator ({{ $labels.alarm }} {{ $labels.node }})"
           runbook_url: deploy/runbooks/MuxMoneyAtStake.md
 
-      - alert: MuxPaymentInDoubt
-        # A replica counts a payment after two minutes without confirmation from its front node.
-        expr: max by (job, namespace) (mux_outgoing_payments_in_doubt) > 0
+      - alert: MuxPaymentNearDeadline
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxPaymentNearDeadline",isolated=""}
+          or mux_alarm_active{name="MuxPaymentNearDeadline"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: outgoing payments in doubt: {{ $value }}"
+          summary: "{{ $labels.job }}: LND {{ $labels.node }} will automatically fail a held payment within ten blocks"
+          runbook_url: deploy/runbooks/MuxPaymentNearDeadline.md
+
+      - alert: MuxPaymentInDoubt
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxPaymentInDoubt",isolated=""}
+          or mux_alarm_active{name="MuxPaymentInDoubt"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace) (mux_outgoing_payments_in_doubt) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: an outgoing payment is in doubt"
           runbook_url: deploy/runbooks/MuxPaymentInDoubt.md
 
       - alert: MuxNodeCannotPay
-        expr: max by (job, namespace) (mux_outgoing_stalled_nodes) > 0
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxNodeCannotPay",isolated=""}
+          or mux_alarm_active{name="MuxNodeCannotPay"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace) (mux_outgoing_stalled_nodes) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: paying nodes whose chain backend does not respond: {{ $value }}"
+          summary: "{{ $labels.job }}: a paying node gets no new payments; muxcli status gives the cause"
           runbook_url: deploy/runbooks/MuxNodeCannotPay.md
 
       - alert: MuxPaymentStuck
-        expr: max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600
+        expr: |
+          max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -90,7 +538,11 @@ groups:
           runbook_url: deploy/runbooks/MuxPaymentStuck.md
 
       - alert: MuxSendingNeedsReconciliation
-        expr: max by (job, namespace) (mux_outgoing_needs_reconciliation) > 0
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxSendingNeedsReconciliation",isolated=""}
+          or mux_alarm_active{name="MuxSendingNeedsReconciliation"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace) (mux_outgoing_needs_reconciliation) > 0)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -98,376 +550,25 @@ groups:
           runbook_url: deploy/runbooks/MuxSendingNeedsReconciliation.md
 
       - alert: MuxBudgetNearlyUsed
-        # A revoked budget has a limit of 0.
-        expr: max by (job, namespace, root_key) (mux_budget_used_msat / (mux_budget_day_max_msat > 0)) > 0.9
+        expr: |
+          max by (job, namespace, root_key) (mux_alarm_active{name="MuxBudgetNearlyUsed",isolated=""}
+          or mux_alarm_active{name="MuxBudgetNearlyUsed"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace, root_key) (mux_budget_used_msat / (mux_budget_day_max_msat > 0)) > 0.9)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the budget of root key {{ $labels.root_key }} has used {{ $value | humanizePercentage }} of its limit per day"
+          summary: "{{ $labels.job }}: the budget of root key {{ $labels.root_key }} has used more than 90% of its limit per day"
           runbook_url: deploy/runbooks/MuxBudgetNearlyUsed.md
 
-      - alert: MuxStateDiffers
-        expr: |
-          (max by (job, namespace, peer) (mux_state_differs) > 0)
-          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
-          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_state_differs) > 0)
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: the state of replica {{ or $labels.instance $labels.peer }} has diverged, and the leader ordered it to stop"
-          runbook_url: deploy/runbooks/MuxStateDiffers.md
-
-      - alert: MuxDataLost
-        expr: mux_data_files_lost > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: the files of {{ $labels.instance }} were deleted or replaced; do not restart it yet"
-          runbook_url: deploy/runbooks/MuxDataLost.md
-
-      - alert: MuxDiskReserve
-        expr: max by (job, namespace) (mux_disk_stage) >= 2
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: disk space is low, so the cluster refuses new work (stage {{ $value }})"
-          runbook_url: deploy/runbooks/MuxDiskReserve.md
-
-      - alert: MuxReplicaMissing
-        # Older versions do not report mux_raft_members. For them, the rule counts the peers of a replica and adds one.
-        expr: |
-          sum by (job, namespace) (mux_ready) < (
-            max by (job, namespace) (mux_raft_members)
-            or 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries))
-          )
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: only {{ $value }} replicas are ready; another failure may stop the cluster"
-          runbook_url: deploy/runbooks/MuxReplicaMissing.md
-
-      - alert: MuxZoneMajority
-        # A replica without a quorum may have an outdated member list.
-        expr: |
-          max by (job, namespace, zone) (
-            mux_zone_voters > on (job, namespace, instance) group_left () (mux_raft_voters > 1 and mux_raft_has_quorum == 1) / 2
-          )
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: zone {{ $labels.zone }} holds {{ $value }} voters, a majority, so losing it would stop the cluster"
-          runbook_url: deploy/runbooks/MuxZoneMajority.md
-
       - alert: MuxWebhookFails
-        # max_over_time keeps the alert firing across a leader change.
         expr: |
-          max by (job, namespace) (max_over_time(mux_webhook_oldest_undelivered_seconds[2m])) > 600
-          or
-          sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0
+          max by (job, namespace) (mux_alarm_active{name="MuxWebhookFails",cause="undelivered",isolated=""}
+          or mux_alarm_active{name="MuxWebhookFails",cause="undelivered"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0
+          or (max by (job, namespace) (max_over_time(mux_webhook_oldest_undelivered_seconds[2m])) > 600)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: a webhook event has been undelivered for 10 minutes, or became a dead letter"
           runbook_url: deploy/runbooks/MuxWebhookFails.md
-
-      - alert: MuxProxyNoStandby
-        expr: mux_proxy_standbys == 0 and mux_proxy_seat_held == 1
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the proxy has no standby, so a crash would fail payments"
-          runbook_url: deploy/runbooks/MuxProxyNoStandby.md
-
-      - alert: MuxJournalFailing
-        # A nearly full disk fails only some writes, so the expression ignores short recoveries.
-        expr: max_over_time(mux_proxy_journal_failing[1m]) == 1
-        for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the proxy cannot write its receipt journal"
-          runbook_url: deploy/runbooks/MuxJournalFailing.md
-
-      - alert: MuxJournalVolatile
-        expr: mux_proxy_journal_volatile == 1
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the receipt journal is not on persistent storage"
-          runbook_url: deploy/runbooks/MuxJournalVolatile.md
-
-      - alert: MuxJournalNeedsBackup
-        expr: mux_proxy_journal_needs_backup == 1 or mux_proxy_log_copy_needs_backup == 1
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: take a backup, because the journal will soon lack data that a restore needs"
-          runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
-
-      - alert: MuxJournalGap
-        # slot_not_held matters only if the replicas can bypass the proxy, which the proxy does not know. muxcli status reports that case.
-        expr: mux_proxy_journal_gaps{kind!="slot_not_held"} > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the receipt journal has a gap ({{ $labels.kind }}); take a backup"
-          runbook_url: deploy/runbooks/MuxJournalGap.md
-
-      - alert: MuxClusterFenced
-        expr: max by (job, namespace) (mux_fenced_nodes) > 0
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: a proxy serves another generation of this cluster"
-          runbook_url: deploy/runbooks/MuxClusterFenced.md
-
-      - alert: MuxRestoreIncomplete
-        expr: max by (job, namespace) (mux_restore_gaps) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: the restore may have missed payments; reconcile them and accept the gaps"
-          runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
-
-      - alert: MuxFrontNodeUnused
-        expr: max by (job, namespace, node) (mux_front_node_healthy) == 0 unless on (job, namespace, node) mux_front_node_removed == 1
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: the route hints of new invoices omit LND {{ $labels.node }}"
-          runbook_url: deploy/runbooks/MuxFrontNodeUnused.md
-
-      - alert: MuxChannelUnverified
-        expr: max by (job, namespace, node) (mux_front_node_unverified_channels) > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: LND {{ $labels.node }} has a channel that cannot carry hold invoices until LND restarts"
-          runbook_url: deploy/runbooks/MuxChannelUnverified.md
-
-      - alert: MuxGuaranteeOff
-        # A cluster without proxies is a supported set-up, so only the status and the console show that cause.
-        expr: max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: a guarantee does not hold ({{ $labels.cause }}); muxcli status gives the remedy"
-          runbook_url: deploy/runbooks/MuxGuaranteeOff.md
-
-      - alert: MuxConfigurationDiffers
-        # A replica without a quorum may lack a change in the Raft log. The delay covers a rolling restart.
-        expr: |
-          max by (job, namespace, key) (mux_setting_fingerprint > 0 and on (job, namespace, instance) mux_raft_has_quorum == 1)
-          != min by (job, namespace, key) (mux_setting_fingerprint > 0 and on (job, namespace, instance) mux_raft_has_quorum == 1)
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: {{ $labels.key }} differs between the replicas; muxcli status names them"
-          runbook_url: deploy/runbooks/MuxConfigurationDiffers.md
-
-      - alert: MuxDefinitionRejected
-        expr: max by (job, namespace) (mux_rejected_records) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: a privileged record in the Raft log has a wrong MAC, and is ignored"
-          runbook_url: deploy/runbooks/MuxDefinitionRejected.md
-
-      - alert: MuxCredentialKeyMissing
-        expr: mux_credential_key_missing > 0
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} lacks the credential key, so it accepts no macaroon"
-          runbook_url: deploy/runbooks/MuxCredentialKeyMissing.md
-
-      - alert: MuxOfferUnreachable
-        # One replica with a quorum is enough to answer, so the best view counts.
-        expr: |
-          min by (job, namespace) (
-            mux_offers_active{working_paths="none"} and on (job, namespace, instance) mux_raft_has_quorum == 1
-          ) > 0
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.job }}: payers cannot reach {{ $value }} of the active offers"
-          runbook_url: deploy/runbooks/MuxOfferUnreachable.md
-
-      - alert: MuxOfferSinglePath
-        # The second clause keeps quiet while some replica has several paths for every offer.
-        expr: |
-          max by (job, namespace) (mux_offers_active{working_paths="one"}) > 0
-          and min by (job, namespace) (
-            sum without (working_paths) (mux_offers_active{working_paths!="several"})
-            and on (job, namespace, instance) mux_raft_has_quorum == 1
-          ) > 0
-        for: 30m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: only one path works for {{ $value }} of the active offers"
-          runbook_url: deploy/runbooks/MuxOfferSinglePath.md
-
-      - alert: MuxReceivableLow
-        # The threshold is in satoshis, and the chart replaces it with monitoring.minReceivableSat. The second clause needs two healthy
-        # front nodes, because losing the only one always leaves nothing. Other alerts cover a cluster without any.
-        expr: |
-          label_replace(max by (job, namespace) (mux_receivable_msat) / 1000 < 100000, "when", "now", "", "")
-          and on (job, namespace) max by (job, namespace) (mux_front_node_healthy) == 1
-          or on (job, namespace)
-          label_replace(max by (job, namespace) (mux_receivable_after_loss_msat) / 1000 < 100000, "when", "after losing one front node", "", "")
-          and on (job, namespace) sum by (job, namespace) (max by (job, namespace, node) (mux_front_node_healthy)) > 1
-        for: 30m
-        labels: {severity: warning}
-        annotations:
-          summary: '{{ $labels.job }}: the largest receivable payment is {{ $value | printf "%.0f" }} sat {{ $labels.when }}'
-          runbook_url: deploy/runbooks/MuxReceivableLow.md
-
-      - alert: MuxChannelsUnderPressure
-        # max_over_time keeps the alert firing while junk parts time out and are sent again.
-        expr: max by (job, namespace, node) (max_over_time(mux_channels_under_pressure[2m])) > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: incomplete payments use their whole share of the HTLC slots on a channel of LND {{ $labels.node }}"
-          runbook_url: deploy/runbooks/MuxChannelsUnderPressure.md
-
-      - alert: MuxFirewallDegraded
-        expr: mux_firewall_degraded == 1
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the firewall cannot apply its rules, or cannot keep them across a restart"
-          runbook_url: deploy/runbooks/MuxFirewallDegraded.md
-
-      - alert: MuxFirewallRejects
-        # mux_firewall_forwards_total counts resumed forwards, which include those that the firewall would have rejected. Rejections by
-        # the mode `block` are intended, so they are not counted.
-        expr: |
-          (sum by (job, namespace, instance, action) (increase(mux_firewall_limited_total{action=~"rejected|would_reject",rule!="block"}[15m])) > 10)
-          / on (job, namespace, instance) group_left () (
-            sum by (job, namespace, instance) (increase(mux_firewall_forwards_total[15m]))
-            + sum by (job, namespace, instance) (increase(mux_firewall_limited_total{action="rejected",rule!="block"}[15m]))
-          ) > 0.1
-        for: 30m
-        labels: {severity: warning}
-        annotations:
-          summary: '{{ $labels.instance }}: the firewall {{ if eq $labels.action "rejected" }}rejects{{ else }}would reject{{ end }} {{ $value | humanizePercentage }} of forwards'
-          runbook_url: deploy/runbooks/MuxFirewallRejects.md
-
-      - alert: MuxApiFails
-        # Like LND, the LND-compatible services return Unknown for invalid requests, so that code is not counted for them.
-        expr: |
-          sum by (job, namespace) (
-            rate(mux_grpc_server_handled_total{code=~"Unavailable|Aborted|Internal|DataLoss|DeadlineExceeded"}[5m])
-            or rate(mux_grpc_server_handled_total{code="Unknown",method!~"(lnrpc|invoicesrpc)[.].*"}[5m])
-          )
-          / sum by (job, namespace) (rate(mux_grpc_server_handled_total{code!="Cancelled"}[5m])) > 0.05
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of API calls are failing"
-          runbook_url: deploy/runbooks/MuxApiFails.md
-
-      - alert: MuxSlow
-        # Each of these conditions delays responses and can cause leader elections.
-        expr: |
-          label_replace(histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(mux_log_fsync_duration_seconds_bucket[5m]))) > 0.5, "what", "disk", "", "")
-          or
-          label_replace(
-            (histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15)
-            * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
-            or on (job, namespace, peer) (histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15),
-            "what", "network", "", ""
-          )
-          or
-          label_replace(max by (job, namespace) (increase(mux_raft_elections_total[15m])) > 5, "what", "elections", "", "")
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: Raft commits are delayed by the {{ $labels.what }} ({{ or $labels.instance $labels.peer }})"
-          runbook_url: deploy/runbooks/MuxSlow.md
-
-      - alert: MuxRoomEnds
-        # The size includes reserved blocks, so the rule uses it only for older versions that do not report the used space.
-        expr: |
-          label_replace(
-            mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15
-            or (
-              mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes)
-              and (mux_disk_headroom_bytes < 5 * mux_disk_reserve_bytes or mux_disk_full_in_seconds < 6 * 3600)
-            ),
-            "what", "disk", "", ""
-          )
-          or
-          label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: >-
-            {{ $labels.job }}: {{ $labels.instance }} has only {{ $value | humanizePercentage }} of its {{ $labels.what }} left
-            {{- if eq $labels.what "disk" }}
-            {{- with printf "mux_disk_full_in_seconds{job=%q,namespace=%q,instance=%q} < Inf" $labels.job $labels.namespace $labels.instance | query }},
-            which lasts {{ . | first | value | humanizeDuration }} at the current rate{{ end }}{{ end }}
-          runbook_url: deploy/runbooks/MuxRoomEnds.md
-
-      - alert: MuxClockWrong
-        expr: |
-          (max by (job, namespace, peer) (mux_raft_clock_differs) > 0)
-          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
-          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_raft_clock_differs) > 0)
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: the clock of replica {{ or $labels.instance $labels.peer }} is wrong"
-          runbook_url: deploy/runbooks/MuxClockWrong.md
-
-      - alert: MuxTimeWrong
-        expr: |
-          max by (job, namespace) (abs(mux_time_ahead_seconds)) > 30
-          or max by (job, namespace) (mux_front_node_clock_skew_seconds) > 30
-        for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: the replicas' clocks differ from the cluster's time or a front node's clock"
-          runbook_url: deploy/runbooks/MuxTimeWrong.md
-
-      - alert: MuxCertificateEnds
-        expr: min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
-        for: 1h
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}"
-          runbook_url: deploy/runbooks/MuxCertificateEnds.md
-
-      - alert: MuxLogLinesDropped
-        expr: sum by (job, namespace, instance, kind) (increase(mux_dropped_log_lines_total[10m])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} dropped {{ $labels.kind }} lines"
-          runbook_url: deploy/runbooks/MuxLogLinesDropped.md
-
-      - alert: MuxReloadFails
-        expr: sum by (job, namespace, instance) (increase(mux_reload_failures_total[10m])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} cannot load a new certificate or macaroon"
-          runbook_url: deploy/runbooks/MuxReloadFails.md
-
-      - alert: MuxVersionsDiffer
-        expr: count by (job, namespace) (count by (job, namespace, version) (mux_build_info)) > 1
-        for: 4h
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: replicas have been running different versions for 4 hours"
-          runbook_url: deploy/runbooks/MuxVersionsDiffer.md
-
-      - alert: MuxBackupOld
-        # On Kubernetes, the first clause checks the chart's CronJob through kube-state-metrics. Elsewhere, series have no namespace
-        # label, and the second clause uses the backup time that the replicas report. A restart resets that metric, so the clause
-        # takes its maximum over one day.
-        expr: |
-          time() - max by (namespace, cronjob) (
-            kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}
-          ) > 86400
-          or
-          max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
-          and on (job) mux_ready{namespace=""} offset 1d
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.cronjob }}{{ $labels.job }}: no backup has succeeded for a day"
-          runbook_url: deploy/runbooks/MuxBackupOld.md

@@ -1,12 +1,11 @@
 //! `mux.v1.ConsoleService`: what the web console needs beyond the other services.
 //!
 //! * `session` logs a browser in.
-//! * `overview` and `alarms` report on the cluster, with what `replicas` collects from the other replicas.
+//! * `overview` reports on the cluster, with what `replicas` collects from the other replicas.
 //! * `series`, `timeline` and `export` read the invoice events, in which `event_search` finds a time.
 //! * `inspection` serves the channels' balances, and the timeline that `cluster_events` records.
 //! * `reasons` explains failures.
 
-mod alarms;
 mod cluster_events;
 mod event_search;
 mod export;
@@ -19,6 +18,8 @@ mod session;
 mod timeline;
 
 pub(super) use cluster_events::ClusterEventLog;
+pub(super) use overview::get_overview;
+pub(super) use replicas::RESPONSE_TIMEOUT;
 pub(super) use series::PaymentHistory;
 
 use super::RpcResult;
@@ -67,7 +68,7 @@ impl ConsoleService for ConsoleApi {
     }
 
     async fn get_overview(&self, _: Request<GetOverviewRequest>) -> RpcResult<GetOverviewResponse> {
-        Ok(Response::new(overview::get_overview(&self.0).await))
+        Ok(Response::new(overview::get_overview(&self.0).await.0))
     }
 
     async fn get_payment_series(

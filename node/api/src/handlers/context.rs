@@ -5,6 +5,7 @@
 mod disk_space;
 mod ownership;
 
+use super::alarms::AlarmHistory;
 use super::console::{ClusterEventLog, PaymentHistory};
 use super::drain::DrainOrder;
 use super::error::ApiError;
@@ -25,7 +26,7 @@ use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_replica::NodeWiring;
 use muxd_replica::certificates::CertificateInstaller;
 use muxd_replica::clocks::FrontNodeClocks;
-use muxd_replica::config::{FrontNode, Invoices};
+use muxd_replica::config::{FrontNode, Invoices, Monitoring};
 use muxd_replica::credentials::Keyring;
 use muxd_replica::definition::{Definition, LocalDefinition};
 use muxd_replica::grpc_timeout::parse_timeout;
@@ -165,6 +166,9 @@ pub struct SharedContext {
     /// Unset if the replica has no data directory.
     pub(super) backup_record: OnceLock<BackupRecord>,
     pub(super) cluster_events: parking_lot::Mutex<ClusterEventLog>,
+    pub(super) alarm_history: parking_lot::Mutex<AlarmHistory>,
+    /// Unset if the defaults apply.
+    pub(super) monitoring: OnceLock<Monitoring>,
     /// Keeps the console's expensive calls to one at a time.
     console_turn: Arc<Mutex<()>>,
     shared_lookup: LookupBatchQueue,
@@ -250,6 +254,8 @@ impl Context {
             verified_backup_ms: AtomicU64::new(0),
             backup_record: OnceLock::new(),
             cluster_events: parking_lot::Mutex::default(),
+            alarm_history: parking_lot::Mutex::default(),
+            monitoring: OnceLock::new(),
             console_turn: Arc::default(),
             shared_lookup: LookupBatchQueue::default(),
         });

@@ -10,7 +10,7 @@ use mux_proto::mux::raft::v1::ReportRequest;
 use mux_proto::mux::raft::v1::relay_request::Call;
 use mux_proto::mux::v1::credential_key_service_server::CredentialKeyService;
 use mux_proto::mux::v1::{
-    Alarm, CredentialKeyStatus, GetCredentialKeyRequest, ReplicaCredentialKey, SetCredentialKeyRequest,
+    CredentialKeyStatus, GetCredentialKeyRequest, ReplicaCredentialKey, SetCredentialKeyRequest,
 };
 use mux_raft::machine::credential_key::KeyPhase;
 use mux_raft::machine::definition::DefinitionCommand;
@@ -213,18 +213,6 @@ impl Context {
             summary,
             "Give every client a new macaroon and every webhook receiver its new secret. Then run `muxcli keys finish`.",
         ))
-    }
-
-    pub(super) fn missing_key_alarm(&self) -> Option<Alarm> {
-        let replica = self.consensus.status().borrow().id;
-        self.valid_keys().is_err().then(|| Alarm {
-            name: "MuxCredentialKeyMissing".into(),
-            critical: true,
-            summary: format!(
-                "Replica {replica} lacks the credential key. It settles HTLCs, but accepts no macaroon."
-            ),
-            remedy: KEY_REMEDY.into(),
-        })
     }
 
     /// Updates the gauge of a missing credential key, and returns whether it is missing.

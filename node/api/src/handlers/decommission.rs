@@ -3,6 +3,7 @@
 //! The cluster cannot count unpaid stateless invoices, so an empty list is final only once no front node is left.
 
 use super::RpcResult;
+use super::alarms::areas::backups;
 use super::context::Context;
 use super::error::ApiError;
 use mux_proto::mux::v1::decommission_service_server::DecommissionService;
@@ -52,8 +53,8 @@ fn work(kind: &str, summary: String, remedy: &str) -> UnfinishedWork {
 /// Lists the steps of a restore that are left. They need the front nodes, and can add records.
 fn of_restore(context: &Context) -> Vec<UnfinishedWork> {
     let mut found = Vec::new();
-    if let Some(alarm) = context.restore_alarm() {
-        found.push(work("restore", alarm.summary, &alarm.remedy));
+    if let Some(finding) = context.read_cluster(backups::of_restore) {
+        found.push(work("restore", finding.alarm.summary, &finding.alarm.remedy));
     }
     if context.sender.needs_reconciliation() {
         let summary = "The restore may lack outgoing payments.".to_owned();

@@ -1,4 +1,4 @@
-//! `mux.v1.DefinitionService`, and the alarm for a record with a wrong MAC.
+//! `mux.v1.DefinitionService`.
 
 use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
@@ -228,20 +228,4 @@ fn view(context: &Context) -> proto::ClusterDefinition {
                 .collect(),
         }
     })
-}
-
-impl Context {
-    pub(super) fn rejected_record_alarms(&self) -> Vec<proto::Alarm> {
-        let alarm = |key: &String| {
-            proto::Alarm {
-            name: "MuxDefinitionRejected".into(),
-            critical: true,
-            summary: format!("The record {key} in the Raft log has a wrong MAC, so it is ignored."),
-            remedy: "The backup that was restored may have been changed. Check the front nodes and the budgets, and write the \
-                     record again with `muxcli front-node join` or `muxcli settings --webhooks-allow`."
-                .into(),
-        }
-        };
-        self.read_cluster(|state| self.definition.at(state)).rejected.iter().map(alarm).collect()
-    }
 }

@@ -3,8 +3,9 @@
 //!
 //! Each replica checks its own links. The console and `muxcli status` collect the results of all replicas as alarms.
 
+use super::alarms::areas::guarantees::GUARANTEE_OFF;
+use super::alarms::{Finding, Label};
 use super::context::Context;
-use mux_proto::mux::v1::Alarm;
 use mux_raft::machine::level;
 use mux_raft::types::ReplicaId;
 use muxd_front_node::NodeKind;
@@ -233,13 +234,12 @@ impl Context {
         current.and_then(of_level).into_iter().chain(of_nodes(replica, &nodes)).chain(rotation).collect()
     }
 
-    pub(super) fn guarantee_alarms(&self) -> impl Iterator<Item = Alarm> {
-        self.disabled_guarantees().into_iter().map(|off| Alarm {
-            name: "MuxGuaranteeOff".into(),
-            critical: false,
-            summary: off.summary,
-            remedy: off.remedy.into(),
-        })
+    pub(super) fn guarantee_findings(&self) -> Vec<Finding> {
+        let raise = |off: DisabledGuarantee| {
+            let label = CAUSES.iter().find(|(cause, _)| *cause == off.cause).map_or("", |(_, label)| *label);
+            GUARANTEE_OFF.raise(off.summary).about(Label::Cause, label).remedy(off.remedy)
+        };
+        self.disabled_guarantees().into_iter().map(raise).collect()
     }
 
     pub(super) fn hold_invoice_warnings(&self) -> impl Iterator<Item = String> {

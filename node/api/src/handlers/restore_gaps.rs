@@ -4,7 +4,7 @@ use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
-use mux_proto::mux::v1::{AcceptRestorationRequest, AcceptRestorationResponse, Alarm, ReceiptGap};
+use mux_proto::mux::v1::{AcceptRestorationRequest, AcceptRestorationResponse, ReceiptGap};
 use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
 use mux_raft::machine::{Command, State};
 use muxd_common::time::format_ms;
@@ -48,30 +48,6 @@ pub(super) async fn accept_gaps(
 }
 
 impl Context {
-    pub(super) fn restore_alarm(&self) -> Option<Alarm> {
-        self.gap_alarm().or_else(|| {
-            let proxy = self.read_cluster(|state| state.awaited_proxies().pop_first().map(str::to_owned))?;
-            Some(Alarm {
-                name: "MuxRestoreIncomplete".into(),
-                critical: true,
-                summary: format!("The earlier cluster may have settled invoices through the proxy at {proxy}, so their payments wait."),
-                remedy: "Start that proxy and its node. If they are lost for good, run `muxcli restore accept`.".into(),
-            })
-        })
-    }
-
-    fn gap_alarm(&self) -> Option<Alarm> {
-        let first = self.read_cluster(|state| {
-            Some(describe_gap(&state.calendar().dated_gap(state.unaccepted_gaps().first()?)))
-        })?;
-        Some(Alarm {
-            name: "MuxRestoreIncomplete".into(),
-            critical: true,
-            summary: format!("The restore may lack payments, so subscribers cannot resume and earlier invoices are refused ({first})."),
-            remedy: "Start the proxies that are down. For each gap that stays in `muxcli status`, reconcile your applications, and then run `muxcli restore accept --gaps`.".into(),
-        })
-    }
-
     /// Refuses to resume a subscription across a gap, because the subscriber would miss payments without noticing.
     pub(super) fn check_resumable(&self, name: &str, after: u64) -> Result<(), ApiError> {
         self.read_cluster(|state| match state.unaccepted_gaps().first() {

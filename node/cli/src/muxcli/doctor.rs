@@ -28,7 +28,7 @@ pub(super) async fn run(target: &ConnectionArgs, is_strict: bool, as_json: bool)
     // A replica before 0.8.0 reports no time of its checks.
     let can_test = |one: &GetOverviewResponse| one.quorum && one.checked_at_ms != 0;
     let tester = responses.iter().position(|response| response.as_ref().is_ok_and(can_test));
-    let mut report = Report::of(responses)?;
+    let mut report = Report::of(&target.rpc, responses)?;
     if let Some(at) = tester {
         report.add_offer_paths(Box::pin(check_offer_paths(&targets[at])).await);
     }

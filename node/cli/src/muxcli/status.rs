@@ -2,23 +2,23 @@
 
 use super::connect::Client;
 use super::failure::Failure;
+use super::finding;
 use super::gaps;
 use super::output::{health, json, node_name, pairs, render, table};
 use anyhow::anyhow;
 use mux_proto::mux::v1::{
-    Alarm, FrontNodeStatus, GetOverviewRequest, GetOverviewResponse, GetStatusRequest, GetStatusResponse,
-    Member, RestorationStatus, TransferLeaderRequest,
+    FrontNodeStatus, GetOverviewRequest, GetOverviewResponse, GetStatusRequest, GetStatusResponse, Member,
+    RestorationStatus, TransferLeaderRequest,
 };
-use muxd_common::input::shown;
+use muxd_api::handlers::alarms::areas::backups::RESTORE_INCOMPLETE;
+use muxd_api::handlers::alarms::areas::guarantees::GUARANTEE_OFF;
+use muxd_api::handlers::alarms::areas::sending::NODE_CANNOT_PAY;
+use muxd_api::handlers::alarms::{Area, Finding, Severity};
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-
-const ALL_ALARMS: &[&str] = &["Mux"];
-const JOURNAL_ALARMS: &[&str] = &["MuxJournal", "MuxRestoreIncomplete"];
-const SENDING_ALARMS: &[&str] = &["MuxNodeCannotPay"];
 
 /// Default time that the front nodes have to become healthy.
 const FRONT_NODES_MAX: Duration = Duration::from_secs(30);
@@ -46,49 +46,26 @@ impl ClusterReport {
         replicas.iter().find(|replica| replica.id == id).map(|replica| replica.reachable)
     }
 
-    fn disabled_guarantees(&self) -> Result<impl Iterator<Item = &Alarm>, &anyhow::Error> {
-        Ok(self.0.as_ref()?.alarms.iter().filter(|alarm| alarm.name == "MuxGuaranteeOff"))
-    }
-
-    fn guarantees_text(&self) -> String {
-        let entry = |off: &Alarm| format!("\nGUARANTEE OFF: {}\n    -> {}\n", off.summary, off.remedy);
-        match self.disabled_guarantees() {
-            Ok(disabled) => disabled.map(entry).collect(),
-            Err(why) => format!("\nCannot check the guarantees, or which replicas are reachable: {why:#}\n"),
+    fn findings_text(&self) -> String {
+        let text = |one: &Finding| match one.severity {
+            Severity::Warning if one.is(&GUARANTEE_OFF) => finding::text_after("GUARANTEE OFF", one),
+            Severity::Warning => finding::text_after(&format!("ALARM {}", one.alarm.name), one),
+            _ => finding::to_text(one),
+        };
+        match &self.0 {
+            Ok(overview) => Finding::all_of(overview).iter().map(text).collect(),
+            Err(why) => format!("\nCannot check the alarms, or which replicas are reachable: {why:#}\n"),
         }
     }
 
-    /// Returns the alarms whose names start with one of these prefixes.
-    fn alarms(&self, prefixes: &[&str]) -> Option<impl Iterator<Item = &Alarm>> {
-        let alarms = self.0.as_ref().ok()?.alarms.iter();
-        Some(alarms.filter(|alarm| prefixes.iter().any(|prefix| alarm.name.starts_with(prefix))))
-    }
-
-    /// Formats all alarms except the guarantees, which have their own section.
-    fn alarms_text(&self) -> String {
-        let alarms =
-            self.alarms(ALL_ALARMS).into_iter().flatten().filter(|alarm| alarm.name != "MuxGuaranteeOff");
-        alarms.map(|alarm| alarm_text(if alarm.critical { "CRITICAL" } else { "ALARM" }, alarm)).collect()
-    }
-
-    fn alarms_json(&self, prefixes: &[&str]) -> Option<Vec<Value>> {
-        let entry = |Alarm { name, critical, summary, remedy }: &Alarm| value!({ "name": name, "critical": critical, "summary": summary, "remedy": remedy });
-        Some(self.alarms(prefixes)?.map(entry).collect())
-    }
-
-    fn guarantees_json(&self) -> Option<Vec<Value>> {
-        let entry = |off: &Alarm| value!({ "summary": off.summary, "remedy": off.remedy });
-        Some(self.disabled_guarantees().ok()?.map(entry).collect())
+    fn findings_json(&self, is_wanted: fn(&Finding) -> bool) -> Option<Vec<Value>> {
+        let all = Finding::all_of(self.0.as_ref().ok()?);
+        Some(all.iter().filter(|one| is_wanted(one)).map(finding::to_json).collect())
     }
 }
 
-pub(super) fn alarm_text(level: &str, alarm: &Alarm) -> String {
-    format!(
-        "\n{level} {}: {}\n    -> {}\n",
-        alarm.name,
-        shown::line(&alarm.summary),
-        shown::line(&alarm.remedy)
-    )
+fn is_alarm(finding: &Finding) -> bool {
+    finding.severity != Severity::Unchecked
 }
 
 pub(super) async fn status(client: &mut Client, as_json: bool) -> Result<String, Failure> {
@@ -161,7 +138,7 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
         text.push('\n');
         text.push_str(&table(&header, status.front_nodes.iter().map(|node| node_row(node, status.quorum))));
     }
-    text + &report.alarms_text() + &report.guarantees_text()
+    text + &report.findings_text()
 }
 
 /// Formats the progress of a restore. Returns an empty string if the cluster was not restored from a backup.
@@ -275,10 +252,12 @@ fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
         "settings": super::settings::to_json(&status.settings.unwrap_or_default()),
         "members": status.members.iter().map(|member| member_json(member, report)).collect::<Vec<_>>(),
         "front_nodes": status.front_nodes.iter().map(|node| node_json(node, status.quorum)).collect::<Vec<_>>(),
-        "disabled_guarantees": report.guarantees_json(),
-        "alarms": report.alarms_json(ALL_ALARMS),
-        "journal_alarms": report.alarms_json(JOURNAL_ALARMS),
-        "sending_alarms": report.alarms_json(SENDING_ALARMS),
+        "disabled_guarantees": report.findings_json(|one| one.is(&GUARANTEE_OFF)),
+        "alarms": report.findings_json(is_alarm),
+        "unchecked": report.findings_json(|one| !is_alarm(one)),
+        "journal_alarms": report
+            .findings_json(|one| is_alarm(one) && (one.concerns(Area::Journals) || one.is(&RESTORE_INCOMPLETE))),
+        "sending_alarms": report.findings_json(|one| is_alarm(one) && one.is(&NODE_CANNOT_PAY)),
         "restoration": status.restoration.as_ref().map(restoration_json),
     })
 }

@@ -81,12 +81,7 @@ function summary(overview, hints, isStale) {
       diskTile(overview),
     ),
     alarms.length > 0 && card("Alarms", null, h("ul.alarms", {}, alarms.map(alarm))),
-    unchecked.length > 0 &&
-      card(
-        "Not checked",
-        null,
-        unchecked.map((one) => h("p.muted", {}, foreign(one.summary))),
-      ),
+    unchecked.length > 0 && card("Not checked", null, h("ul.alarms", {}, unchecked.map(notChecked))),
   );
 }
 
@@ -111,8 +106,7 @@ function verdict(overview, hints, unchecked) {
   if (!overview.front_nodes.some((node) => node.healthy)) return stopped("No front node is both healthy and enabled.");
   if (isLiquidityKnown(overview) && hints.receivable_msat === "0")
     return stopped("No front node has inbound liquidity that payers can reach.");
-  // Zones are optional.
-  if (!alarms.length && unchecked.some((one) => one.name !== "MuxZonesUnset"))
+  if (!alarms.length && unchecked.some((one) => !one.strict_only))
     return {
       tone: "warn",
       title: "Receiving payments",
@@ -169,13 +163,30 @@ function diskTile({ replicas }) {
   ]);
 }
 
-/** @param {Message<"Alarm">} alarm */
-function alarm({ name, critical, summary, remedy }) {
+/** @param {Message<"Alarm">} one */
+function alarm(one) {
+  return finding(one, one.critical ? badge("bad", "Critical") : badge("warn", "Warning"), `Runbook: ${one.name}`);
+}
+
+/** @param {Message<"Alarm">} one A replica before version 0.9.0 sends no areas. */
+function notChecked(one) {
+  const { name, expected, areas = [] } = one;
+  const note = areas.length ? `${name}, concerns: ${areas.join(", ")}` : name;
+  return finding(one, badge("plain", expected ? "Expected" : "Skipped"), note);
+}
+
+/**
+ * @param {Message<"Alarm">} finding
+ * @param {ReturnType<typeof badge>} mark
+ * @param {string} note
+ */
+function finding({ summary, remedy = "", detail }, mark, note) {
   const withCode = remedy.split("`").map((text, at) => (at % 2 ? h("code", {}, text) : text));
-  return h(
-    "li",
-    {},
-    critical ? badge("bad", "Critical") : badge("warn", "Warning"),
-    h("div", {}, h("p.strong", {}, foreign(summary)), h("p", {}, withCode), h("p.muted", {}, `Runbook: ${name}`)),
-  );
+  const text = [
+    h("p.strong", {}, foreign(summary)),
+    h("p", {}, withCode),
+    detail && h("p.muted", {}, "Detail: ", foreign(detail)),
+    h("p.muted", {}, note),
+  ];
+  return h("li", {}, mark, h("div", {}, text));
 }

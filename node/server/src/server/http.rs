@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use metrics_exporter_prometheus::PrometheusHandle;
+use muxd_api::handlers::alarms::AlarmGauge;
 use muxd_common::http::metrics_page;
 use std::sync::Arc;
 
@@ -18,20 +19,29 @@ use std::sync::Arc;
 struct ProbeState {
     readiness: Arc<Readiness>,
     metrics: PrometheusHandle,
+    alarms: Arc<AlarmGauge>,
 }
 
 /// Returns the router for the metrics and probe endpoints.
 pub fn router(readiness: Arc<Readiness>, metrics: PrometheusHandle) -> Router {
+    router_with(readiness, metrics, Arc::default())
+}
+
+pub(super) fn router_with(
+    readiness: Arc<Readiness>,
+    metrics: PrometheusHandle,
+    alarms: Arc<AlarmGauge>,
+) -> Router {
     Router::new()
         .route("/metrics", get(own_metrics))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/readyz/without-quorum", get(readyz_without_quorum))
-        .with_state(ProbeState { readiness, metrics })
+        .with_state(ProbeState { readiness, metrics, alarms })
 }
 
 async fn own_metrics(State(shared): State<ProbeState>) -> Response {
-    metrics_page(&shared.metrics)
+    metrics_page(&shared.metrics, &shared.alarms.scrape())
 }
 
 async fn livez(State(shared): State<ProbeState>) -> Response {

@@ -226,6 +226,10 @@ impl Node {
         }))
     }
 
+    pub(super) fn context(&self) -> &Arc<Context> {
+        &self.context
+    }
+
     pub(super) fn definition(&self) -> Arc<Definition> {
         Arc::clone(&self.context.definition)
     }

@@ -1,7 +1,9 @@
 //! Runs a replica process, from its configuration to its shutdown.
 
 use super::ApiTls;
+use super::HttpServer;
 use super::TestOverrides;
+use super::http::router_with;
 use super::lnurl_server::LnurlServer;
 use super::node::{Node, NodeConfig, NodeEnd};
 use super::open_files;
@@ -9,12 +11,12 @@ use super::readiness::Readiness;
 use super::reload::{ReloadTargets, Reloader};
 use super::reloading::{BackgroundCheck, FileCheck as _};
 use super::settings;
-use super::{HttpServer, router};
 use futures::future::maybe_done;
 use mux_raft::clock::{Clock, OffsetClock, SystemClock};
 use mux_raft::consensus::Consensus;
 use mux_raft::replica::{Replica, ReplicaDependencies, StartError, TlsPaths};
 use muxd_api::handlers::DrainReport;
+use muxd_api::handlers::alarms::AlarmGauge;
 use muxd_api::rest::Origins;
 use muxd_api::server::ApiServer;
 use muxd_common::tls::read_client_ca;
@@ -37,7 +39,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The interval between updates of the process gauges, which is shorter than a usual Prometheus scrape interval.
@@ -132,9 +134,9 @@ async fn start(
     let webhooks = settings::webhooks(&config.webhooks).map_err(misconfigured)?;
     let lnurl_listener = LnurlServer::bind_if_configured(&config).await?;
 
-    let readiness = Arc::new(Readiness::default());
-    let http = HttpServer::start(http_listener, router(Arc::clone(&readiness), metrics.clone()))
-        .map_err(|error| RunError::Fatal(error.to_string()))?;
+    let (readiness, gauge) = (Arc::new(Readiness::default()), Arc::new(AlarmGauge::default()));
+    let pages = router_with(Arc::clone(&readiness), metrics.clone(), Arc::clone(&gauge));
+    let http = HttpServer::start(http_listener, pages).map_err(|error| RunError::Fatal(error.to_string()))?;
     let clock: Arc<dyn Clock> =
         Arc::new(OffsetClock::new(Arc::new(SystemClock::new()), disguise.wall_offset_ms));
     let feature_level_max = disguise.feature_level_max;
@@ -162,8 +164,9 @@ async fn start(
     let keyring = config.keyring(Arc::clone(&keys));
     let node = Node::start_with_keyring(of_node, security.clone(), keyring, consensus, readiness, wiring);
     let node = node.await.map_err(RunError::Config)?.with_backup_time_in(&config.raft.data_dir);
-    let _joins = node.serve_joins(net);
-    let _kubernetes = kubernetes::spawn(node.links().zones(), record, replica.status());
+    let joins = node.serve_joins(net);
+    let alarms = node.context().export_alarms(security.monitoring, gauge);
+    let _tasks = (kubernetes::spawn(node.links().zones(), record, replica.status()), joins);
     let open_files = open_files::raise_limit();
     let clients = open_files::clients(open_files);
     let (client_ca, origins) = (client_ca.as_deref(), Origins::of(&config.api));
@@ -183,7 +186,7 @@ async fn start(
         open_files_max = open_files,
         "replica started"
     );
-    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics, _kubernetes, _joins })
+    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics, alarms, _tasks })
 }
 
 /// Returns a transport that presents the Raft certificate, which a proxy may require. LND never asks for one.
@@ -226,8 +229,9 @@ struct RunningReplica {
     http: HttpServer,
     lnurl: LnurlServer,
     metrics: metrics_exporter_prometheus::PrometheusHandle,
-    _kubernetes: Option<AbortOnDropHandle<()>>,
-    _joins: AbortOnDropHandle<()>,
+    alarms: AbortOnDropHandle<()>,
+    /// The tasks for Kubernetes and for the join files.
+    _tasks: (Option<AbortOnDropHandle<()>>, AbortOnDropHandle<()>),
 }
 
 impl RunningReplica {
@@ -342,7 +346,9 @@ impl RunningReplica {
     async fn stop(self, grace: Duration, report: Option<oneshot::Sender<DrainReport>>) {
         let deadline = Instant::now() + grace.saturating_sub(CLOSING_MAX);
         shutdown::arm_hard_limit(grace.saturating_sub(LIMIT_RESERVE), EXIT_FATAL);
-        let handed_over = self.node.hand_over(deadline).await;
+        self.alarms.abort();
+        let announced = timeout_at(deadline, self.node.context().announce_shutdown());
+        let (_, handed_over) = tokio::join!(announced, self.node.hand_over(deadline));
         let (released, mut spare) = (self.node.delay_drain_response(), Duration::ZERO);
         let waits_for_caller = report.is_some() && std::process::id() == 1;
         if let Some(report) = report {

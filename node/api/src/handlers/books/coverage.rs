@@ -1,6 +1,6 @@
 //! Which payments have a receipt at one front node, and for which periods its receipts are unavailable.
 
-use crate::handlers::journal_alarms::AFTER_BOOTSTRAP_MS;
+use crate::handlers::alarms::areas::journals::AFTER_BOOTSTRAP_MS;
 use mux_proto::mux::proxy::v1::JournalStatus;
 use mux_proto::mux::v1::ReceiptGap;
 use mux_raft::machine::model::Invoice;

@@ -1,13 +1,13 @@
 //! Combines the replicas' reports into one picture of the cluster.
 
-use super::alarms;
 use super::replicas::{RESPONSE_TIMEOUT, call_all};
+use crate::handlers::alarms::areas::nodes::NO_HOLDER;
+use crate::handlers::alarms::{self, Finding};
 use crate::handlers::context::Context;
 use crate::handlers::firewall::{UNREACHABLE, proxy_status};
 use crate::handlers::view::bytes;
 use futures::future::join_all;
-use mux_proto::mux::raft::v1::relay_request::Call;
-use mux_proto::mux::raft::v1::{RelayResponse, ReportRequest};
+use mux_proto::mux::raft::v1::RelayResponse;
 use mux_proto::mux::v1::{FirewallStatus, FrontNodeOverview, GetOverviewResponse, ReplicaOverview};
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
@@ -20,17 +20,12 @@ use tokio::time::timeout;
 /// The number of entries by which a replica may lag and still count as ready, as for its readiness probe.
 const LAG_MAX: u64 = 1_000;
 
-pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
+/// Returns the overview, and the findings that it lists.
+pub(in crate::handlers) async fn get_overview(context: &Context) -> (GetOverviewResponse, Vec<Finding>) {
     let views = context.running_links.get().map(Links::views).unwrap_or_default();
     let revision = context.read_cluster(State::firewall_revision);
     let (reports, leaders_view, proxies) = tokio::join!(
-        call_all(
-            context,
-            Call::Report(ReportRequest {
-                last_backup_ms: context.last_backup_ms().unwrap_or(0),
-                ..Default::default()
-            })
-        ),
+        call_all(context, context.report_call(context.last_backup_ms().unwrap_or(0))),
         timeout(RESPONSE_TIMEOUT, context.consensus.members()),
         proxy_statuses(&views, revision)
     );
@@ -53,11 +48,11 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
         ..Default::default()
     });
     let replicas: Vec<_> = replicas.collect();
-    let (mut front_nodes, in_doubt): (Vec<_>, _) = context.read_cluster(|state| {
+    let mut front_nodes: Vec<_> = context.read_cluster(|state| {
         let nodes = state
             .front_nodes()
             .map(|front| front_node(state, front, &views, &reports, proxies.get(&front.node), raft.quorum));
-        (nodes.collect(), state.restored().map_or(0, |restored| restored.in_doubt.len()))
+        nodes.collect()
     });
     front_nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
     let mut overview = GetOverviewResponse {
@@ -67,11 +62,10 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
         replicas,
         front_nodes,
         state_time_ms: context.read_cluster(State::date_ms),
-        alarms: Vec::new(),
         ..Default::default()
     };
-    alarms::add_findings(context, &mut overview, &reports, &proxies, in_doubt).await;
-    overview
+    let findings = alarms::add_findings(context, &mut overview, &reports, &leaders_view, &proxies).await;
+    (overview, findings)
 }
 
 async fn proxy_statuses(views: &[FrontNodeView], revision: u64) -> BTreeMap<NodePubkey, FirewallStatus> {
@@ -120,7 +114,7 @@ fn front_node(
     let problem = match links().map(|(_, link)| &link.last_error).find(|error| !error.is_empty()) {
         _ if healthy || (disabled && owner.is_some()) => "",
         Some(error) if owner.is_none() => error,
-        _ if owner.is_none() => "no replica holds its interceptor stream",
+        _ if owner.is_none() => NO_HOLDER,
         _ if front.height_flagged => "its block height differs from that of the other front nodes",
         _ if front.tip.is_none_or(|tip| !tip.synced) => "it is not synced to the chain",
         _ => "its link has not been confirmed recently",

@@ -1,6 +1,7 @@
 //! Calls to the other replicas, for what only each replica knows or can do, and the handler of such calls.
 
-use super::{alarms, timeline};
+use super::timeline;
+use crate::handlers::alarms;
 use crate::handlers::cancel_invoice::payment_hash;
 use crate::handlers::certificates;
 use crate::handlers::context::Context;
@@ -15,7 +16,6 @@ use mux_raft::consensus::RelayHandler;
 use mux_raft::types::ReplicaId;
 use muxd_replica::definition::Fingerprints;
 use muxd_replica::link::{LinkPhase, Links};
-use muxd_replica::telemetry::recent;
 use muxd_replica::webhook::LatestFailures;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 /// The time for one replica's response, so that a paused replica does not hide the others.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(700);
+pub(in crate::handlers) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The time for a drain: its default time limit and a margin.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(35);
@@ -41,9 +41,23 @@ pub(super) async fn call_all(context: &Context, call: Call) -> BTreeMap<ReplicaI
 }
 
 impl Context {
+    pub(super) fn report_call(&self, last_backup_ms: u64) -> Call {
+        let id = self.consensus.status().borrow().id;
+        let stopping = self.alarm_history.lock().is_stopped(id);
+        Call::Report(ReportRequest { last_backup_ms, stopping, ..Default::default() })
+    }
+
+    /// Tells the reachable replicas that this one is shutting down, so that they expect its absence.
+    #[doc(hidden)]
+    pub async fn announce_shutdown(&self) {
+        let id = self.consensus.status().borrow().id;
+        self.alarm_history.lock().heard(id, true, self.wiring.clock.monotonic());
+        Box::pin(call_all(self, self.report_call(0))).await;
+    }
+
     /// Returns the applied index of each member, or `None` if it does not report one.
     pub(in crate::handlers) async fn applied_indexes(&self) -> BTreeMap<ReplicaId, Option<u64>> {
-        let reports = Box::pin(call_all(self, Call::Report(ReportRequest::default()))).await;
+        let reports = Box::pin(call_all(self, self.report_call(0))).await;
         let members: Vec<_> = self.consensus.status().borrow().members.keys().copied().collect();
         members.into_iter().map(|id| (id, reports.get(&id).and_then(|report| report.applied_index))).collect()
     }
@@ -51,7 +65,7 @@ impl Context {
     /// Records a verified backup here and on the reachable replicas. The others learn of it with a later overview.
     pub(in crate::handlers) async fn announce_backup(&self, last_backup_ms: u64) {
         self.note_backup(last_backup_ms);
-        Box::pin(call_all(self, Call::Report(ReportRequest { last_backup_ms, ..Default::default() }))).await;
+        Box::pin(call_all(self, self.report_call(last_backup_ms))).await;
     }
 }
 
@@ -93,18 +107,8 @@ impl RelayHandler for Context {
             Call::Report(request) => {
                 self.note_backup(request.last_backup_ms);
                 response.last_backup_ms = self.last_backup_ms();
-                let (now, earlier) = recent::now_and_earlier();
-                let id = self.consensus.status().borrow().id;
-                response.alarms = alarms::of_replica(id, &now, &earlier, self.wiring.clock.wall_ms());
-                response.alarms.extend(self.guarantee_alarms());
-                response.alarms.extend(self.missing_macaroon_alarms());
-                response.alarms.extend(self.missing_key_alarm());
-                response.alarms.extend(self.rejected_record_alarms());
-                response.alarms.extend(self.journal_alarms());
-                response.alarms.extend(self.paying_node_alarms());
-                let failures = self.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();
-                response.alarms.extend(failures.iter().map(alarms::of_webhook));
-                (response.disk_free_bytes, response.disk_size_bytes) = alarms::disk(&now).unzip();
+                self.alarm_history.lock().heard(source, request.stopping, self.wiring.clock.monotonic());
+                alarms::add_own_findings(self, &mut response);
                 response.applied_index = Some(self.read_cluster(|state| state.applied().index));
                 response.links = link_reports(self);
                 let Fingerprints { log, values } =

@@ -1,4 +1,4 @@
-//! `mux.v1.JoinService`, and the alarm for a replica that lacks a joined node's macaroon.
+//! `mux.v1.JoinService`.
 
 use super::{access, check, cltv_delta, configured, endpoints_of, find, link_config, policy, pubkey};
 use crate::handlers::RpcResult;
@@ -7,7 +7,7 @@ use crate::handlers::error::ApiError;
 use bytes::Bytes;
 use futures::future::join_all;
 use mux_proto::mux::v1::join_service_server::JoinService;
-use mux_proto::mux::v1::{AddFrontNodeRequest, Alarm, JoinFrontNodeRequest, JoinFrontNodeResponse};
+use mux_proto::mux::v1::{AddFrontNodeRequest, JoinFrontNodeRequest, JoinFrontNodeResponse};
 use mux_raft::machine::definition::DefinitionCommand;
 use mux_raft::machine::model::FrontNodeAccess;
 use mux_raft::machine::{Command, State, level};
@@ -252,21 +252,4 @@ fn settings(
         cltv_delta: cltv_delta.unwrap_or(known.cltv_delta),
         ..Default::default()
     })
-}
-
-impl Context {
-    pub(in crate::handlers) fn missing_macaroon_alarms(&self) -> Vec<Alarm> {
-        let id = self.consensus.status().borrow().id;
-        let alarm = |(alias, why): (String, String)| Alarm {
-            name: "MuxGuaranteeOff".into(),
-            critical: false,
-            summary: format!(
-                "Replica {id} lacks the macaroon of {alias}, and may be unable to take over its link or to pay: {why}."
-            ),
-            remedy:
-                "Start the other replicas, or run `muxcli front-node join` with the node's join file again."
-                    .into(),
-        };
-        self.joined.get().into_iter().flat_map(|joined| joined.missing()).map(alarm).collect()
-    }
 }

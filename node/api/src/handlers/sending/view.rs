@@ -61,20 +61,6 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
     })
 }
 
-impl Context {
-    pub(in crate::handlers) fn paying_node_alarms(&self) -> Vec<v1::Alarm> {
-        let nodes = self.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(self.consensus.state()));
-        let alarm = |node: &v1::PayingNode| v1::Alarm {
-            name: "MuxNodeCannotPay".into(),
-            critical: false,
-            summary: format!("{} gets no new outgoing payments, because {}.", node.alias, node.problem),
-            remedy: "Check the node's bitcoind or btcd. The node is used again as soon as it responds."
-                .into(),
-        };
-        nodes.iter().filter(|node| !node.problem.is_empty()).map(alarm).collect()
-    }
-}
-
 pub(in crate::handlers) fn budget(state: &State, root_key: u64) -> Option<v1::Budget> {
     let budget = state.budgets().get(&root_key)?;
     let limits = v1::BudgetLimits {

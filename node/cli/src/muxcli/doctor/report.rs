@@ -1,75 +1,26 @@
 //! Sorts the findings by area, and derives the output and the exit code.
 
 use crate::muxcli::failure::Failure;
+use crate::muxcli::finding;
 use crate::muxcli::output::table;
-use crate::muxcli::status::alarm_text;
-use mux_proto::mux::v1::{Alarm, CheckOfferPathsResponse, GetOverviewResponse};
+use mux_proto::mux::v1::{CheckOfferPathsResponse, GetOverviewResponse};
+use muxd_api::handlers::alarms::areas::offers::OFFER_PATH_FAILS;
+use muxd_api::handlers::alarms::areas::replicas::{API_REFUSES, API_UNREACHABLE, NO_QUORUM};
+use muxd_api::handlers::alarms::{Area, Finding, Label, Severity};
 use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json};
 
-/// Each area with the findings that concern it, without their prefix `Mux`. A finding that is not listed still counts
-/// for the result.
-const AREAS: [(&str, &str); 16] = [
-    ("replicas", "NoQuorum ReplicaMissing StateDiffers ApiUnreachable ApiRefuses ReplicaUnchecked"),
-    ("zones", "ZoneMajority ZonesUnset"),
-    ("clocks", "ClockWrong TimeWrong ClusterUnchecked ReplicaUnchecked"),
-    ("versions", "VersionsDiffer ReplicaUnchecked"),
-    ("configuration", "ConfigurationDiffers DefinitionRejected ReplicaUnchecked"),
-    (
-        "nodes",
-        "NoStream FrontNodeUnused LinkDown NodeCannotPay OfferSinglePath OfferUnreachable OfferPathFails \
-         ClusterUnchecked NodeUnchecked",
-    ),
-    ("proxies", "FirewallDegraded NodeUnchecked ProxyAbsent"),
-    (
-        "channels",
-        "ChannelJammed ChannelsUnderPressure ChannelUnverified NodeUnchecked ProxyAbsent ClusterUnchecked \
-         ReplicaUnchecked",
-    ),
-    ("guarantees", "GuaranteeOff ReplicaUnchecked NodeUnchecked"),
-    ("certificates", "CertificateEnds CredentialKeyMissing ReloadFails ReplicaUnchecked"),
-    (
-        "journals",
-        "JournalFailing JournalGap JournalNeedsBackup JournalVolatile JournalUnchecked JournalAbsent NodeUnchecked \
-         ProxyAbsent",
-    ),
-    ("backups", "BackupOld RestoreIncomplete BackupUnchecked BackupAbsent"),
-    ("disks", "RoomEnds DiskReserve DataLost ReplicaUnchecked"),
-    ("liquidity", "ReceivableLow LiquidityUnchecked ClusterUnchecked"),
-    (
-        "payments",
-        "MoneyAtStake PaymentNearDeadline PaymentInDoubt SendingNeedsReconciliation BudgetNearlyUsed ClusterUnchecked \
-         ReplicaUnchecked",
-    ),
-    ("webhooks", "WebhookFails ClusterUnchecked ReplicaUnchecked"),
-];
-
-/// The checks of optional parts that are not set up. They change the exit code only with `--strict`.
-const OPTIONAL: [&str; 4] = ["MuxZonesUnset", "MuxProxyAbsent", "MuxJournalAbsent", "MuxBackupAbsent"];
-
-/// The most serious comes first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Severity {
-    Critical,
-    Warning,
-    Unchecked,
-}
-
 fn label(severity: Option<Severity>) -> &'static str {
-    match severity {
-        Some(Severity::Critical) => "critical",
-        Some(Severity::Warning) => "warning",
-        Some(Severity::Unchecked) => "unchecked",
-        None => "ok",
-    }
+    severity.map_or("ok", Severity::name)
 }
 
 #[derive(Default)]
 pub(super) struct Report {
     /// Empty if no replica sent one.
     overview: GetOverviewResponse,
-    findings: Vec<(Severity, Alarm)>,
+    /// The most serious comes first. One with an unknown name or area still counts for the result.
+    findings: Vec<Finding>,
     /// Remarks that change neither the result nor the exit code.
     notes: Vec<String>,
     is_unreachable: bool,
@@ -77,46 +28,46 @@ pub(super) struct Report {
 
 impl Report {
     /// Combines the responses of the listed addresses. Fails only if the command line is invalid.
-    pub(super) fn of(responses: Vec<Result<GetOverviewResponse, Failure>>) -> Result<Self, Failure> {
+    pub(super) fn of(
+        addresses: &[String],
+        responses: Vec<Result<GetOverviewResponse, Failure>>,
+    ) -> Result<Self, Failure> {
         let is_unreachable =
             responses.iter().all(|response| matches!(response, Err(Failure::Unavailable(_))));
         let mut report = Self { is_unreachable, ..Self::default() };
         let mut overviews = Vec::new();
-        for response in responses {
+        for (at, response) in responses.into_iter().enumerate() {
+            let address = addresses.get(at).map_or("the replica's address", String::as_str);
             match response {
                 Ok(overview) => overviews.push(overview),
                 Err(usage @ Failure::Usage(_)) => return Err(usage),
-                Err(Failure::Unavailable(why)) => report.add(
-                    if is_unreachable { Severity::Critical } else { Severity::Warning },
-                    "MuxApiUnreachable",
-                    format!("A listed address does not respond: {why}."),
-                    "Check that muxd runs there, and read its log output. Check the address and --tls-cert, and list \
-                     every replica in --rpc.",
-                ),
-                Err(refusal) => report.add(
-                    Severity::Unchecked,
-                    "MuxApiRefuses",
-                    format!("The checks could not be requested: {refusal}."),
-                    "Use this cluster's admin or read-only macaroon, and a replica at version 0.8.0 or later.",
-                ),
+                Err(Failure::Unavailable(why)) => {
+                    let summary = format!("Clients cannot use {address}, because it does not respond.");
+                    report
+                        .findings
+                        .push(API_UNREACHABLE.raise(summary).detail(&why).critical(is_unreachable));
+                }
+                Err(refusal) => {
+                    let summary =
+                        format!("Nothing was checked at {address}, because it refused the request.");
+                    report.findings.push(API_REFUSES.raise(summary).detail(&refusal.to_string()));
+                }
             }
         }
         // The others may not know of such a replica, for example after its removal.
         if overviews.iter().any(|one| one.quorum) && overviews.iter().any(|one| !one.quorum) {
-            report.add(
-                Severity::Warning,
-                "MuxNoQuorum",
-                "A listed replica has no quorum, although another has one.".into(),
-                "Run `muxcli status` with each address to find it. Repair its network, or stop sending clients to it.",
-            );
+            let finding = NO_QUORUM.raise("A listed replica has no quorum, although another has one.".into());
+            let remedy = "Run `muxcli status` with each address to find it. Repair its network, or stop sending clients to it.";
+            report.findings.push(finding.remedy(remedy).critical(false));
         }
         let best = overviews
             .into_iter()
             .min_by_key(|one| (!one.quorum, one.checked_at_ms == 0, one.unchecked.len()));
         if let Some(overview) = best {
-            report.adopt(overview);
+            report.findings.extend(Finding::all_of(&overview));
+            report.overview = overview;
         }
-        report.findings.sort_by_key(|(severity, _)| *severity);
+        report.findings.sort_by_key(|one| one.severity);
         Ok(report)
     }
 
@@ -133,69 +84,35 @@ impl Report {
                 ("", _) => {}
                 (problem, 0) => self.notes.push(format!("{summary}: {problem}")),
                 (problem, _) => {
-                    self.add(Severity::Warning, "MuxOfferPathFails", format!("{summary}."), problem)
+                    let finding = OFFER_PATH_FAILS.raise(format!("{summary}."));
+                    self.findings.push(finding.about(Label::Node, &path.alias).detail(problem));
                 }
             }
             self.notes.extend(
                 path.warnings.iter().map(|why| format!("BOLT 12 offers through {}: {why}", path.alias)),
             );
         }
-        self.findings.sort_by_key(|(severity, _)| *severity);
+        self.findings.sort_by_key(|one| one.severity);
     }
 
-    fn add(&mut self, severity: Severity, name: &str, summary: String, remedy: &str) {
-        self.findings.push((
-            severity,
-            Alarm { name: name.into(), summary, remedy: remedy.into(), ..Alarm::default() },
-        ));
-    }
-
-    fn adopt(&mut self, overview: GetOverviewResponse) {
-        for alarm in &overview.alarms {
-            let severity = if alarm.critical { Severity::Critical } else { Severity::Warning };
-            self.findings.push((severity, alarm.clone()));
-        }
-        self.findings.extend(overview.unchecked.iter().map(|alarm| (Severity::Unchecked, alarm.clone())));
-        if overview.checked_at_ms == 0 {
-            let summary = "The queried replica is older than 0.8.0, and makes only some of the checks.";
-            self.add(
-                Severity::Unchecked,
-                "MuxReplicaUnchecked",
-                summary.into(),
-                "Upgrade it, or query another replica.",
-            );
-        }
-        // A new cluster raises no alarm for a day, but it has not passed the check either.
-        if overview.last_backup_ms == Some(0) && overview.alarms.iter().all(|one| one.name != "MuxBackupOld")
-        {
-            self.add(
-                Severity::Unchecked,
-                "MuxBackupAbsent",
-                "No verified backup has been recorded yet.".into(),
-                "Take a backup with `muxcli backup save FILE`, and schedule one at least daily.",
-            );
-        }
-        self.overview = overview;
-    }
-
-    fn areas(&self) -> [(&'static str, &'static str); AREAS.len()] {
+    fn areas(&self) -> Vec<(&'static str, &'static str)> {
         let without_finding = (self.overview.checked_at_ms == 0).then_some(Severity::Unchecked);
-        AREAS.map(|(area, names)| {
-            let concerns =
-                |alarm: &Alarm| names.split(' ').any(|name| alarm.name.strip_prefix("Mux") == Some(name));
-            let worst = self.findings.iter().find(|(_, alarm)| concerns(alarm));
-            (area, label(worst.map(|(severity, _)| *severity).or(without_finding)))
-        })
+        let result = |area: &Area| {
+            let worst = self.findings.iter().find(|one| one.concerns(*area));
+            (area.name(), label(worst.map(|one| one.severity).or(without_finding)))
+        };
+        Area::ALL.iter().map(result).collect()
     }
 
     fn count(&self, wanted: Severity) -> usize {
-        self.findings.iter().filter(|(severity, _)| *severity == wanted).count()
+        self.findings.iter().filter(|one| one.severity == wanted).count()
     }
 
     pub(super) fn outcome(&self, is_strict: bool) -> Result<(), Failure> {
-        let is_incomplete = self.findings.iter().any(|(severity, alarm)| {
-            *severity == Severity::Unchecked && (is_strict || !OPTIONAL.contains(&alarm.name.as_str()))
-        });
+        let is_incomplete = self
+            .findings
+            .iter()
+            .any(|one| one.severity == Severity::Unchecked && (is_strict || !one.alarm.strict_only));
         if self.is_unreachable {
             Err(Failure::Unavailable("no listed replica responded, so nothing else was checked".into()))
         } else if self.count(Severity::Critical) > 0 {
@@ -210,11 +127,9 @@ impl Report {
     }
 
     pub(super) fn to_text(&self) -> String {
-        let rows = self.areas().map(|(area, result)| vec![area.to_owned(), result.to_owned()]);
+        let rows = self.areas().into_iter().map(|(area, result)| vec![area.to_owned(), result.to_owned()]);
         let mut text = table(&["CHECK", "RESULT"], rows);
-        for (severity, alarm) in &self.findings {
-            text.push_str(&alarm_text(&label(Some(*severity)).to_uppercase(), alarm));
-        }
+        text.extend(self.findings.iter().map(finding::to_text));
         text.extend(self.notes.iter().map(|note| format!("\nNOTE {}\n", shown::line(note))));
         let backup = match self.overview.last_backup_ms {
             None => "unknown".to_owned(),
@@ -229,14 +144,6 @@ impl Report {
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let findings = self.findings.iter().map(|(severity, alarm)| {
-            json!({
-                "name": alarm.name,
-                "severity": label(Some(*severity)),
-                "summary": alarm.summary,
-                "remedy": alarm.remedy,
-            })
-        });
         let disks = self.overview.replicas.iter().map(|replica| {
             json!({
                 "replica_id": replica.id,
@@ -245,9 +152,9 @@ impl Report {
             })
         });
         json!({
-            "result": label(self.findings.first().map(|(severity, _)| *severity)),
+            "result": label(self.findings.first().map(|one| one.severity)),
             "checks": Value::from_iter(self.areas()),
-            "findings": findings.collect::<Vec<_>>(),
+            "findings": self.findings.iter().map(finding::to_json).collect::<Vec<_>>(),
             "notes": self.notes,
             "last_backup_ms": self.overview.last_backup_ms,
             "disks": disks.collect::<Vec<_>>(),
@@ -258,7 +165,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_proto::mux::v1::OfferPath;
+    use mux_proto::mux::v1::{Alarm, OfferPath};
 
     fn healthy() -> GetOverviewResponse {
         GetOverviewResponse { quorum: true, checked_at_ms: 1, ..Default::default() }
@@ -272,7 +179,7 @@ mod tests {
     fn a_node_without_onion_messages_is_a_warning_only_while_there_are_offers() {
         for (active_offers, result) in [(0, "ok"), (1, "warning")] {
             let paths = vec![OfferPath { problem: "upgrade LND".into(), ..OfferPath::default() }];
-            let mut report = Report::of(vec![Ok(healthy())]).unwrap();
+            let mut report = Report::of(&[], vec![Ok(healthy())]).unwrap();
             report.add_offer_paths(Ok(CheckOfferPathsResponse { paths, active_offers }));
             assert_eq!(report.to_json()["checks"]["nodes"], result);
             assert_eq!(report.outcome(true).is_ok(), active_offers == 0);
@@ -288,6 +195,8 @@ mod tests {
             || Ok(GetOverviewResponse { quorum: false, alarms: named("MuxNoQuorum", true), ..healthy() });
         let backup =
             |time_ms, alarms| Ok(GetOverviewResponse { last_backup_ms: Some(time_ms), alarms, ..healthy() });
+        let upgrading =
+            Alarm { areas: vec!["versions".into()], expected: true, strict_only: true, ..Alarm::default() };
         for (responses, codes, area, result) in [
             (vec![backup(0, vec![])], [0, 3], "backups", "unchecked"),
             (vec![backup(0, named("MuxBackupOld", false))], [0, 1], "backups", "warning"),
@@ -301,12 +210,19 @@ mod tests {
             (vec![unchecked("MuxReplicaUnchecked")], [3, 3], "payments", "unchecked"),
             (vec![unchecked("MuxReplicaUnchecked")], [3, 3], "webhooks", "unchecked"),
             (vec![unchecked("MuxClusterUnchecked")], [3, 3], "channels", "unchecked"),
+            (
+                vec![Ok(GetOverviewResponse { unchecked: vec![upgrading], ..healthy() })],
+                [0, 3],
+                "versions",
+                "unchecked",
+            ),
+            (vec![backup(1, named("MuxOfALaterVersion", true))], [1, 1], "backups", "ok"),
             (vec![unchecked("MuxZonesUnset")], [0, 3], "zones", "unchecked"),
             (vec![unchecked("MuxNodeUnchecked")], [3, 3], "journals", "unchecked"),
             (vec![Ok(GetOverviewResponse { checked_at_ms: 0, ..healthy() })], [3, 3], "backups", "unchecked"),
             (vec![Err(Failure::Refused("permission denied".into()))], [3, 3], "nodes", "unchecked"),
         ] {
-            let report = Report::of(responses).unwrap();
+            let report = Report::of(&[], responses).unwrap();
             let code = |is_strict| report.outcome(is_strict).err().map_or(0, |failure| failure.number());
             assert_eq!([false, true].map(code), codes, "{}", report.to_text());
             assert_eq!(report.to_json()["checks"][area], result, "{}", report.to_text());

@@ -399,6 +399,30 @@ pub const CATALOGUE: &[Metric] = &[
     ),
     // The process.
     gauge(
+        "mux_alarm_active",
+        &[
+            "name",
+            "severity",
+            "area",
+            "isolated",
+            "alarm",
+            "cause",
+            "certificate",
+            "key",
+            "kind",
+            "node",
+            "peer",
+            "root_key",
+            "webhook",
+            "what",
+            "when",
+            "zone",
+        ],
+        "1 for each area of each finding that `muxcli status` shows at this replica; the \
+         series ends with the finding. `isolated` marks what a replica without a quorum reports about the cluster",
+    ),
+    counter("mux_alarm_checks_total", &[], "Runs of the checks that update `mux_alarm_active`"),
+    gauge(
         "mux_guarantee_off",
         &["cause"],
         "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off`, \

@@ -36,7 +36,7 @@ fn sources() -> Vec<PathBuf> {
             }
         }
     }
-    let readers = ["telemetry/catalogue", "telemetry/recent.rs", "console/alarms"];
+    let readers = ["telemetry/catalogue", "telemetry/recent.rs", "alarms/areas", "alarms/catalogue"];
     files.retain(|path| !readers.iter().any(|reader| path.to_string_lossy().contains(reader)));
     files
 }

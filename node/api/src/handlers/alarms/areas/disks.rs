@@ -1,29 +1,76 @@
-//! The alarms about disk space and lost files.
+//! Disk space and lost files.
 
-use super::{alarm, disk};
-use mux_proto::mux::v1::Alarm;
+use super::guarantees::GUARANTEE_OFF;
+use super::*;
 use mux_raft::machine::State;
 use mux_raft::machine::disk_space::{DiskStage, Headroom, NewWork};
 use mux_raft::types::ReplicaId;
 use muxd_replica::telemetry::recent::MetricValues;
 
-const MORE_SPACE: &str = "Expand the volume, or shorten the retention with `muxcli settings`.";
+entries! {
+    DATA_LOST = Entry::critical(
+        "MuxDataLost",
+        &[Area::Disks],
+        "Do not stop it yet: it may have the last copy of the data. If the other replicas have a quorum, replace it with \
+         an empty disk. Otherwise run `muxcli backup save`, and restore that backup.",
+    )
+    .needs(&[Need::Reports])
+    .alert_of_each_replica(0, "{job}: the files of {instance} were deleted or replaced; do not restart it yet");
 
-/// Returns the alarms about one replica's data directory.
-pub(super) fn of_replica(id: ReplicaId, now: &MetricValues) -> Option<Alarm> {
+    // While only some applications are refused, the finding is a warning.
+    DISK_RESERVE = Entry::critical(
+        "MuxDiskReserve",
+        &[Area::Disks],
+        "Expand the volumes, or shorten the retention with `muxcli settings`. The cluster then resumes by itself.",
+    )
+    .alert(0, &[], "{job}: disk space is low, so the cluster refuses new work")
+    .only(r#"severity="critical""#);
+
+    // The size includes reserved blocks, so the old query uses it only for versions that do not report the used space.
+    ROOM_ENDS = Entry::warning("MuxRoomEnds", &[Area::Disks], "Expand the volume, or shorten the retention with `muxcli settings`.")
+        .needs(&[Need::Reports])
+        .alert_of_each_replica(
+            10 * MINUTE,
+            "{job}: {instance} has little of its {what} left{{ if eq $labels.what `disk` }}\
+             {{ with printf `mux_disk_full_in_seconds{job=%q,namespace=%q,instance=%q} < Inf` $labels.job $labels.namespace \
+             $labels.instance | query }}, which lasts {{ . | first | value | humanizeDuration }} at the current rate{{ end }}{{ end }}",
+        )
+        .query(
+            r#"label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")
+            or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")"#,
+        )
+        .old_query(
+            r#"label_replace(mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
+            "what", "disk", "", "")"#,
+        );
+}
+
+pub(super) const CHECKS: &[Check] = &[
+    Check::Replica(|_, facts| {
+        Vec::from_iter(of_replica(facts.id, &facts.now).map(|one| one.about_replica(facts.id)))
+    }),
+    Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_cluster))),
+];
+
+/// Returns the free bytes and the size of the data directory's file system, without its reserved blocks.
+pub(in crate::handlers::alarms) fn free_and_size(now: &MetricValues) -> Option<(u64, u64)> {
+    let (free, used) = (now.get("mux_data_dir_free_bytes", "")?, now.get("mux_data_dir_used_bytes", "")?);
+    Some((free as u64, (free + used) as u64))
+}
+
+/// Checks one replica's data directory.
+fn of_replica(id: ReplicaId, now: &MetricValues) -> Option<Finding> {
     if now.get("mux_data_files_lost", "").is_some_and(|lost| lost > 0.0) {
         let summary =
             format!("The files of replica {id} were deleted or replaced, so it has left the cluster.");
-        let remedy = "Do not stop it yet: it may have the last copy of the data. If the other replicas have a quorum, \
-                      replace it with an empty disk. Otherwise run `muxcli backup save`, and restore that backup.";
-        return Some(alarm("MuxDataLost", true, summary, remedy));
+        return Some(DATA_LOST.raise(summary));
     }
     if now.get("mux_disk_reserve_bytes", "") == Some(0.0) {
         let summary = format!("Replica {id} cannot measure its free disk space, so it keeps no reserve.");
         let remedy = "Its log output gives the reason. Use a file system that reports its size.";
-        return Some(alarm("MuxGuaranteeOff", false, summary, remedy));
+        return Some(GUARANTEE_OFF.raise(summary).about(Label::Cause, "no_disk_reserve").remedy(remedy));
     }
-    let (free, size) = disk(now)?;
+    let (free, size) = free_and_size(now)?;
     let bytes = |metric| now.get(metric, "").unwrap_or(0.0) as u64;
     let headroom =
         Headroom { bytes: bytes("mux_disk_headroom_bytes"), reserve_bytes: bytes("mux_disk_reserve_bytes") };
@@ -41,7 +88,7 @@ pub(super) fn of_replica(id: ReplicaId, now: &MetricValues) -> Option<Alarm> {
         Some(_) => " It is not filling up at present.".to_owned(),
         None => String::new(),
     };
-    Some(alarm("MuxRoomEnds", false, format!("Replica {id} has {left}.{forecast}"), MORE_SPACE))
+    Some(ROOM_ENDS.raise(format!("Replica {id} has {left}.{forecast}")).about(Label::What, "disk"))
 }
 
 fn rounded(seconds: f64) -> String {
@@ -50,8 +97,8 @@ fn rounded(seconds: f64) -> String {
     format!("{:.0} {name}", seconds / unit)
 }
 
-/// Returns the alarm that says what the cluster refuses for lack of disk space.
-pub(super) fn of_cluster(state: &State) -> Option<Alarm> {
+/// Says what the cluster refuses for lack of disk space.
+fn of_cluster(state: &State) -> Option<Finding> {
     let refused = match state.disk_stage() {
         DiskStage::Normal => return None,
         DiskStage::Shares => {
@@ -67,8 +114,7 @@ pub(super) fn of_cluster(state: &State) -> Option<Alarm> {
         DiskStage::NoPayments => "all new invoices, offers and payments".to_owned(),
     };
     let summary = format!("Disk space is low, so the cluster refuses {refused}.");
-    let remedy = "Expand the volumes, or shorten the retention with `muxcli settings`. The cluster then resumes by itself.";
-    Some(alarm("MuxDiskReserve", state.disk_stage() > DiskStage::Shares, summary, remedy))
+    Some(DISK_RESERVE.raise(summary).critical(state.disk_stage() > DiskStage::Shares))
 }
 
 #[cfg(test)]
@@ -82,7 +128,7 @@ mod tests {
                 "mux_data_dir_free_bytes {free}\nmux_data_dir_used_bytes 900\nmux_disk_headroom_bytes {headroom}\n\
                  mux_disk_reserve_bytes 1000000\nmux_disk_full_in_seconds {seconds}\n"
             ));
-            of_replica(2, &now).map(|alarm| alarm.summary).unwrap_or_default()
+            of_replica(2, &now).map(|found| found.alarm.summary).unwrap_or_default()
         };
         assert_eq!(summary(900, 9_000_000, "60"), "");
         assert_eq!(

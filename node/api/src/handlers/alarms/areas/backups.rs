@@ -1,0 +1,117 @@
+//! The age of the last backup, and what a restore has left open.
+
+use super::*;
+use crate::handlers::restore_gaps::describe_gap;
+use mux_raft::machine::State;
+
+const HOUR_MS: u64 = 1_000 * HOUR;
+
+/// A day, and the time that a daily backup may take.
+const AGE_MAX_MS: u64 = 24 * HOUR_MS + HOUR_MS / 4;
+
+const SCHEDULE_BACKUP: &str =
+    "Take a backup with `muxcli backup save FILE`, and schedule one at least daily.";
+
+entries! {
+    // The outside query checks the chart's CronJob through kube-state-metrics. The old one is for clusters outside
+    // Kubernetes, whose series have no namespace. A restart resets its metric, so it takes the maximum over one day.
+    BACKUP_OLD = Entry::warning("MuxBackupOld", &[Area::Backups], SCHEDULE_BACKUP)
+        .alert(15 * MINUTE, &[], "{{ $labels.cronjob }}{job}: no backup has succeeded for a day")
+        .outside_query(
+            "namespace",
+            r#"time() - max by (namespace, cronjob) (
+            kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400"#,
+        )
+        .old_query(
+            r#"max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
+            and on (job) mux_ready{namespace=""} offset 1d"#,
+        );
+
+    RESTORE_INCOMPLETE = Entry::warning(
+        "MuxRestoreIncomplete",
+        &[Area::Backups],
+        "Start the proxies that are down. For each gap that stays in `muxcli status`, reconcile your applications, and \
+         then run `muxcli restore accept --gaps`.",
+    )
+    .alert(5 * MINUTE, &[], "{job}: the restore may have missed payments; reconcile them and accept the gaps")
+    .old_query("max by (job, namespace) (mux_restore_gaps) > 0");
+
+    BACKUP_ABSENT = Entry::unchecked("MuxBackupAbsent", &[Area::Backups], &[], SCHEDULE_BACKUP).optional();
+
+    BACKUP_UNCHECKED = Entry::unchecked("MuxBackupUnchecked", &[Area::Backups], &[], "Start or upgrade those replicas, or take a backup.");
+}
+
+pub(super) const CHECKS: &[Check] = &[
+    Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_restore))),
+    Check::Cluster(|context, facts| {
+        let now_ms = facts.overview.checked_at_ms;
+        let since_ms = context.backup_record.get().map_or(now_ms, |record| record.since_ms);
+        Vec::from_iter(of_age(facts.overview.last_backup_ms, since_ms, now_ms))
+    }),
+];
+
+/// Returns the latest time that a replica reports. "Never" needs the word of every replica.
+pub(in crate::handlers::alarms) fn latest(reported: &[Option<u64>]) -> Option<u64> {
+    reported.iter().flatten().copied().max().filter(|time_ms| *time_ms > 0 || !reported.contains(&None))
+}
+
+/// Without any backup, the age counts from `since_ms`, when the replica started to record backups.
+fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64) -> Option<Finding> {
+    let Some(backup_ms) = backup_ms else {
+        let summary = "The time of the last backup is unknown, because not every replica reported it.";
+        return Some(BACKUP_UNCHECKED.raise(summary.into()));
+    };
+    let age_ms = now_ms.saturating_sub(if backup_ms == 0 { since_ms } else { backup_ms });
+    if age_ms > AGE_MAX_MS {
+        let summary = format!("No verified backup has been recorded for {} hours.", age_ms / HOUR_MS);
+        return Some(BACKUP_OLD.raise(summary));
+    }
+    (backup_ms == 0).then(absent)
+}
+
+/// A new cluster raises no alarm for a day, but it has not passed the check either.
+pub(in crate::handlers::alarms) fn absent() -> Finding {
+    BACKUP_ABSENT.raise("No verified backup has been recorded yet.".into())
+}
+
+pub(in crate::handlers) fn of_restore(state: &State) -> Option<Finding> {
+    if let Some(gap) = state.unaccepted_gaps().first() {
+        let first = describe_gap(&state.calendar().dated_gap(gap));
+        let summary = format!(
+            "The restore may lack payments, so subscribers cannot resume and earlier invoices are refused ({first})."
+        );
+        return Some(RESTORE_INCOMPLETE.raise(summary).critical(true));
+    }
+    let proxy = state.awaited_proxies().pop_first()?;
+    let summary = format!(
+        "The earlier cluster may have settled invoices through the proxy at {proxy}, so their payments wait."
+    );
+    let remedy = "Start that proxy and its node. If they are lost for good, run `muxcli restore accept`.";
+    Some(RESTORE_INCOMPLETE.raise(summary).remedy(remedy).critical(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_backup_time_is_unknown_if_a_replica_is_unreachable_and_no_other_has_a_backup() {
+        assert_eq!(latest(&[Some(0), None]), None);
+        assert_eq!(latest(&[Some(0), Some(0)]), Some(0));
+        assert_eq!(latest(&[Some(7), None, Some(5)]), Some(7));
+    }
+
+    #[test]
+    fn only_a_new_cluster_may_lack_a_recent_backup() {
+        for (backup, since, name) in [
+            (0, 99, "MuxBackupAbsent"),
+            (0, 70, "MuxBackupOld"),
+            (70, 99, "MuxBackupOld"),
+            (76, 1, ""),
+            (101, 1, ""),
+        ] {
+            let found = of_age(Some(backup * HOUR_MS), since * HOUR_MS, 100 * HOUR_MS);
+            assert_eq!(found.map(|found| found.alarm.name).unwrap_or_default(), name, "{backup} {since}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The replicas' zones, versions and settings.
+
+use super::*;
+use mux_raft::types::ReplicaId;
+use std::collections::{BTreeMap, BTreeSet};
+
+entries! {
+    ZONE_MAJORITY = Entry::warning("MuxZoneMajority", &[Area::Zones], "Move a replica to another zone.")
+        .alert(5 * MINUTE, &[Label::Zone], "{job}: zone {zone} holds a majority of the voters, so losing it would stop the cluster")
+        .old_query(
+            "max by (job, namespace, zone) (mux_zone_voters
+            > on (job, namespace, instance) group_left () (mux_raft_voters > 1 and mux_raft_has_quorum == 1) / 2)",
+        );
+
+    ZONES_UNSET = Entry::unchecked("MuxZonesUnset", &[Area::Zones], &[], "Set the zone of each replica with `muxcli settings --zone ID=ZONE`.")
+        .optional();
+
+    VERSIONS_DIFFER = Entry::warning("MuxVersionsDiffer", &[Area::Versions], "Finish the upgrade, or roll it back.")
+        .needs(&[Need::Reports])
+        .alert(4 * HOUR, &[], "{job}: replicas have been running different versions for 4 hours")
+        .old_query("count by (job, namespace) (count by (job, namespace, version) (mux_build_info)) > 1");
+
+    // The wait covers a rolling restart.
+    CONFIGURATION_DIFFERS = Entry::warning(
+        "MuxConfigurationDiffers",
+        &[Area::Configuration],
+        "Compare `muxd check-config --print-config` on these replicas. Make the key equal, or remove it everywhere.",
+    )
+    .needs(&[Need::Reports])
+    .alert(15 * MINUTE, &[Label::Setting], "{job}: {key} differs between the replicas; muxcli status names them");
+
+    DEFINITION_REJECTED = Entry::critical(
+        "MuxDefinitionRejected",
+        &[Area::Configuration],
+        "The backup that was restored may have been changed. Check the front nodes and the budgets, and write the record \
+         again with `muxcli front-node join` or `muxcli settings --webhooks-allow`.",
+    )
+    .alert(0, &[], "{job}: a privileged record in the Raft log has a wrong MAC, and is ignored");
+}
+
+pub(super) const CHECKS: &[Check] = &[
+    Check::Cluster(|_, facts| of_zones(facts.overview)),
+    Check::Cluster(|_, facts| of_versions(facts.overview)),
+    Check::Cluster(|_, facts| of_settings(facts.reports)),
+    Check::Replica(|context, _| of_records(context)),
+];
+
+fn of_zones(cluster: &GetOverviewResponse) -> Vec<Finding> {
+    let voters: Vec<_> = cluster.replicas.iter().filter(|replica| replica.voter).collect();
+    let mut found = Vec::new();
+    for zone in voters.iter().map(|replica| replica.zone.as_str()).collect::<BTreeSet<_>>() {
+        let in_zone = voters.iter().filter(|replica| replica.zone == zone).count();
+        if zone.is_empty() {
+            let summary = "Not every voter has a known zone, so the effect of losing a zone was not checked.";
+            found.push(ZONES_UNSET.raise(summary.into()));
+        } else if voters.len() > 1 && in_zone * 2 > voters.len() {
+            let summary = format!(
+                "Losing zone {zone} would stop the cluster, because it holds a majority of the voters."
+            );
+            found.push(ZONE_MAJORITY.raise(summary).about(Label::Zone, zone));
+        }
+    }
+    found
+}
+
+fn of_versions(cluster: &GetOverviewResponse) -> Vec<Finding> {
+    let versions: BTreeSet<_> = cluster.replicas.iter().map(|replica| replica.version.as_str()).collect();
+    let differ = versions.iter().filter(|version| !version.is_empty()).count() > 1;
+    let summary = "New features and checks are off, because the replicas run different versions.";
+    Vec::from_iter(differ.then(|| VERSIONS_DIFFER.raise(summary.into()).expected(true)))
+}
+
+/// Compares only replicas that have applied the same definition from the Raft log.
+fn of_settings(reports: &Reports) -> Vec<Finding> {
+    let mut keys: BTreeMap<(&str, u64), BTreeMap<u64, Vec<ReplicaId>>> = BTreeMap::new();
+    for (id, report) in reports {
+        for setting in &report.settings {
+            let values = keys.entry((setting.key.as_str(), report.log_fingerprint)).or_default();
+            values.entry(setting.fingerprint).or_default().push(*id);
+        }
+    }
+    let describe = |((key, _), values): ((&str, u64), BTreeMap<u64, Vec<ReplicaId>>)| {
+        let mut groups: Vec<_> = values.into_values().collect();
+        groups.sort();
+        let list =
+            |group: &Vec<ReplicaId>| group.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let groups: Vec<_> = groups.iter().map(list).collect();
+        let summary = format!("{key} has one value on replica {}.", groups.join(" and another on replica "));
+        CONFIGURATION_DIFFERS.raise(summary).about(Label::Setting, key)
+    };
+    keys.into_iter().filter(|(_, values)| values.len() > 1).map(describe).collect()
+}
+
+fn of_records(context: &Context) -> Vec<Finding> {
+    let raise = |key: &String| {
+        DEFINITION_REJECTED
+            .raise(format!("The record {key} in the Raft log has a wrong MAC, so it is ignored."))
+    };
+    context.read_cluster(|state| context.definition.at(state)).rejected.iter().map(raise).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::mux::raft::v1::{RelayResponse, SettingFingerprint};
+
+    fn report(log_fingerprint: u64, allow: u64) -> RelayResponse {
+        let settings = [("lnurl.domain", 1), ("webhooks.allow", allow)];
+        let settings = settings.map(|(key, fingerprint)| SettingFingerprint { key: key.into(), fingerprint });
+        RelayResponse { settings: settings.into(), log_fingerprint, ..RelayResponse::default() }
+    }
+
+    #[test]
+    fn a_difference_names_the_key_and_the_replicas_but_not_one_that_lags_or_is_older() {
+        let reports = [
+            (1, report(7, 5)),
+            (2, report(7, 4)),
+            (3, report(7, 5)),
+            (4, report(6, 3)),
+            (5, RelayResponse::default()),
+        ];
+        let summaries: Vec<_> =
+            of_settings(&Reports::from(reports)).into_iter().map(|found| found.alarm.summary).collect();
+        assert_eq!(summaries, ["webhooks.allow has one value on replica 1, 3 and another on replica 2."]);
+    }
+}

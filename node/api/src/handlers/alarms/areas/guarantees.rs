@@ -1,0 +1,29 @@
+//! The guarantees that do not hold. `handlers::guarantees` has most causes, because invoices warn of them too.
+
+use super::*;
+
+entries! {
+    // A cluster without proxies is a supported set-up, so that cause fires no alert.
+    GUARANTEE_OFF = Entry::warning("MuxGuaranteeOff", &[Area::Guarantees], "Run `muxcli status`, which gives the remedy for each cause.")
+        .needs(&[Need::Reports, Need::Node])
+        .alert(15 * MINUTE, &[Label::Cause], "{job}: a guarantee does not hold ({cause}); muxcli status gives the remedy")
+        .only(r#"cause!="no_proxy""#)
+        .old_query(r#"max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0"#);
+}
+
+pub(super) const CHECKS: &[Check] =
+    &[Check::Replica(|context, _| context.guarantee_findings()), Check::Replica(of_macaroons)];
+
+fn of_macaroons(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
+    let id = facts.id;
+    let raise = |(alias, why): (String, String)| {
+        let summary = format!(
+            "Replica {id} lacks the macaroon of {alias}, and may be unable to take over its link or to pay."
+        );
+        let remedy =
+            "Start the other replicas, or run `muxcli front-node join` with the node's join file again.";
+        let finding = GUARANTEE_OFF.raise(summary).about(Label::Cause, "no_macaroon");
+        finding.about_replica(id).about(Label::Node, &alias).detail(&why).remedy(remedy)
+    };
+    context.joined.get().into_iter().flat_map(|joined| joined.missing()).map(raise).collect()
+}

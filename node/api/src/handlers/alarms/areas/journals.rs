@@ -1,0 +1,217 @@
+//! The proxies' receipt journals, fences and copies of the Raft log.
+
+use super::*;
+use mux_proto::mux::proxy::v1::JournalGap;
+use mux_proto::mux::proxy::v1::fence_status::Verdict;
+use mux_proto::mux::proxy::v1::journal_gap::Kind;
+use mux_raft::types::LogTimeMs;
+use muxd_replica::link::{FenceView, JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters};
+use std::collections::BTreeSet;
+
+/// A gap that ends before the cluster's first event is closed with log time 1, and hides nothing from this time on.
+pub(in crate::handlers) const AFTER_BOOTSTRAP_MS: LogTimeMs = 2;
+
+entries! {
+    // A nearly full disk fails only some writes, so the query ignores short recoveries.
+    JOURNAL_FAILING = Entry::warning("MuxJournalFailing", &[Area::Journals], "Check the proxy's disk and log output, and then take a backup.")
+        .needs(&[Need::Proxy])
+        .alert(2 * MINUTE, &[Label::Node], "{proxy}: the proxy cannot write its receipt journal")
+        .outside_query("", "max_over_time(mux_proxy_journal_failing[1m]) == 1");
+
+    JOURNAL_VOLATILE = Entry::warning("MuxJournalVolatile", &[Area::Journals], "Put the proxy's state directory on a persistent disk.")
+        .needs(&[Need::Proxy])
+        .alert(10 * MINUTE, &[Label::Node], "{proxy}: the receipt journal is not on persistent storage")
+        .outside_query("", "mux_proxy_journal_volatile == 1");
+
+    JOURNAL_NEEDS_BACKUP = Entry::warning("MuxJournalNeedsBackup", &[Area::Journals], TAKE_BACKUP)
+        .needs(&[Need::Proxy])
+        .alert(MINUTE, &[Label::Node], "{proxy}: take a backup, because the journal will soon lack data that a restore needs")
+        .outside_query("", "mux_proxy_journal_needs_backup == 1 or mux_proxy_log_copy_needs_backup == 1");
+
+    // slot_not_held matters only if the replicas can bypass the proxy, which only the check knows.
+    JOURNAL_GAP = Entry::warning("MuxJournalGap", &[Area::Journals], TAKE_BACKUP)
+        .needs(&[Need::Proxy])
+        .alert(15 * MINUTE, &[Label::Node], "{proxy}: the receipt journal has a gap{{ with $labels.kind }} ({{ . }}){{ end }}; take a backup")
+        .outside_query("", r#"mux_proxy_journal_gaps{kind!="slot_not_held"} > 0"#);
+
+    // The query also covers a restored cluster whose takeover of a proxy does not finish.
+    CLUSTER_FENCED = Entry::critical(
+        "MuxClusterFenced",
+        &[Area::Proxies],
+        "Stop this cluster. To use it instead, stop the other one, and run `muxd proxy --reset-fence` on the proxy's machine.",
+    )
+    .needs(&[Need::Proxy])
+    .alert(2 * MINUTE, &[], "{job}: a proxy serves another generation of this cluster")
+    .query("max by (job, namespace) (mux_fenced_nodes) > 0");
+
+    JOURNAL_ABSENT = Entry::unchecked("MuxJournalAbsent", &[Area::Journals], &[], "Upgrade the proxy to 0.8.0 or later, and enable its journal.")
+        .optional();
+
+    JOURNAL_UNCHECKED = Entry::unchecked("MuxJournalUnchecked", &[Area::Journals], &[], "Check again in a few seconds.");
+}
+
+pub(super) const CHECKS: &[Check] = &[
+    Check::Replica(|context, _| of_links(context)),
+    Check::Cluster(|_, facts| facts.nodes.iter().filter_map(unchecked).collect()),
+];
+
+/// The texts do not name this replica, so that the overview merges the reports of all replicas.
+fn of_links(context: &Context) -> Vec<Finding> {
+    let Some(links) = context.running_links.get() else { return Vec::new() };
+    let fronts = links.front_nodes();
+    let can_bypass = |node| fronts.iter().any(|front| front.node == node && front.endpoints.len() > 1);
+    let mut found = Vec::new();
+    for view in links.views() {
+        let journal = of_journal(&view.alias, &view.journal, can_bypass(view.node));
+        let all = of_fence(&view.alias, &view.fence).into_iter().chain(journal);
+        found.extend(all.map(|finding| finding.about(Label::Node, &view.alias)));
+    }
+    found
+}
+
+fn unchecked(node: &ProbedNode) -> Option<Finding> {
+    let alias = &node.alias;
+    let finding = match (&node.proxy, &node.journal) {
+        (ProxyProbe::Responded { .. }, JournalView::Absent) => {
+            JOURNAL_ABSENT.raise(format!("The proxy of {alias} has no receipt journal to check."))
+        }
+        (ProxyProbe::Responded { .. }, JournalView::Unknown) => JOURNAL_UNCHECKED
+            .raise(format!("The proxy of {alias} has not reported on its receipt journal yet.")),
+        _ => return None,
+    };
+    Some(finding.about(Label::Node, alias))
+}
+
+fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
+    let FenceView::Present(status) = fence else { return None };
+    match status.verdict() {
+        Verdict::Current => {}
+        Verdict::Waiting | Verdict::Ready => return None,
+        Verdict::Contested => {
+            let summary = format!(
+                "This restored cluster cannot use {alias}, because another cluster with a quorum does."
+            );
+            let remedy = "Stop the cluster that you do not want. The takeover follows a minute later.";
+            return Some(CLUSTER_FENCED.raise(summary).remedy(remedy));
+        }
+        Verdict::Superseded | Verdict::Conflicting | Verdict::Unspecified => {
+            let summary = format!("This cluster is fenced: another restored cluster has taken over {alias}.");
+            return Some(CLUSTER_FENCED.raise(summary));
+        }
+    }
+    let log = status.log.as_ref()?;
+    let problem = if !log.write_error.is_empty() {
+        "cannot be written"
+    } else if log.needs_backup {
+        "has a hole, or is reaching its limit, since the last verified backup"
+    } else {
+        return None;
+    };
+    let summary = format!(
+        "The copy of the Raft log at {alias} {problem}, so a restore may recover only received payments."
+    );
+    Some(JOURNAL_NEEDS_BACKUP.raise(summary).detail(&log.write_error))
+}
+
+fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Finding> {
+    let failing = |why: &str| {
+        let summary =
+            format!("A restore may lack new payments, because the receipt journal at {alias} is failing.");
+        JOURNAL_FAILING.raise(summary).detail(why)
+    };
+    let status = match journal {
+        JournalView::Unknown | JournalView::Absent => return Vec::new(),
+        JournalView::Failing(why) => return vec![failing(why)],
+        JournalView::OfLostCluster => {
+            let summary = format!(
+                "The receipt journal at {alias} has invoices that this cluster lacks, so the node's payments wait."
+            );
+            return vec![JOURNAL_FAILING.raise(summary).remedy(LOST_CLUSTER_REMEDY).critical(true)];
+        }
+        JournalView::Present(status) => status,
+    };
+    let mut alarms = Vec::new();
+    if !status.write_error.is_empty() {
+        alarms.push(failing(&status.write_error));
+    }
+    if !status.volatile_reason.is_empty() {
+        let summary = format!(
+            "The receipt journal at {alias} is not on persistent storage: {}.",
+            status.volatile_reason
+        );
+        alarms.push(JOURNAL_VOLATILE.raise(summary));
+    }
+    if status.needs_backup {
+        let summary = format!(
+            "The receipt journal at {alias} is reaching its limit with receipts that no verified backup covers."
+        );
+        let remedy = "Take a backup with `muxcli backup save FILE`. If this repeats, back up more often or raise the journal's limits.";
+        alarms.push(JOURNAL_NEEDS_BACKUP.raise(summary).remedy(remedy));
+    }
+    let since_ms = status.backup_time_ms.max(AFTER_BOOTSTRAP_MS);
+    let uncovered =
+        status.gaps.iter().filter(|gap| gap_matters(gap, since_ms, can_bypass) && !awaits_catch_up(gap));
+    let causes = Vec::from_iter(uncovered.map(gap_cause).collect::<BTreeSet<_>>()).join("; ");
+    if !causes.is_empty() {
+        let summary =
+            format!("The receipt journal at {alias} has a gap that no verified backup covers: {causes}.");
+        alarms.push(JOURNAL_GAP.raise(summary));
+    }
+    alarms
+}
+
+/// Every start of a proxy opens such a gap. The link owner then removes it, or closes it if receipts may be missing.
+fn awaits_catch_up(gap: &JournalGap) -> bool {
+    gap.covered_after_ms == 0
+        && matches!(gap.kind(), Kind::NotStarted | Kind::Crashed | Kind::Unused | Kind::SlotNotHeld)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::mux::proxy::v1::JournalStatus;
+
+    fn names(status: JournalStatus, can_bypass: bool) -> Vec<String> {
+        of_journal("alice", &JournalView::Present(status), can_bypass)
+            .into_iter()
+            .map(|found| found.alarm.name)
+            .collect()
+    }
+
+    #[test]
+    fn a_gap_raises_an_alarm_until_a_later_backup_unless_it_is_routine() {
+        for (kind, covered_after_ms, backup_time_ms, can_bypass, is_raised) in [
+            (Kind::NotStarted, 0, 0, false, false),
+            (Kind::NotStarted, 1, 0, false, false),
+            (Kind::NotStarted, 500, 0, false, true),
+            (Kind::Crashed, 0, 0, false, false),
+            (Kind::Crashed, 500, 500, false, true),
+            (Kind::Crashed, 500, 501, false, false),
+            (Kind::Unused, 0, 0, false, false),
+            (Kind::Unused, 500, 0, false, true),
+            (Kind::SlotNotHeld, 0, 0, true, false),
+            (Kind::SlotNotHeld, 500, 0, false, false),
+            (Kind::SlotNotHeld, 500, 0, true, true),
+            (Kind::NoReceipt, 0, 501, false, true),
+        ] {
+            let gaps = vec![JournalGap { kind: kind.into(), covered_after_ms, ..Default::default() }];
+            let status = JournalStatus { gaps, backup_time_ms, ..Default::default() };
+            assert_eq!(names(status.clone(), can_bypass) == ["MuxJournalGap"], is_raised, "{status:?}");
+        }
+    }
+
+    #[test]
+    fn each_journal_problem_raises_the_matching_alarm() {
+        let (write_error, volatile_reason) = ("disk full".into(), "tmpfs".into());
+        let status = JournalStatus { write_error, volatile_reason, needs_backup: true, ..Default::default() };
+        assert_eq!(
+            names(status, false),
+            ["MuxJournalFailing", "MuxJournalVolatile", "MuxJournalNeedsBackup"]
+        );
+        assert_eq!(
+            of_journal("alice", &JournalView::Failing("timeout".into()), false)[0].alarm.name,
+            "MuxJournalFailing"
+        );
+        assert!(of_journal("alice", &JournalView::Absent, false).is_empty());
+    }
+}

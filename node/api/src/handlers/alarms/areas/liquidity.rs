@@ -1,0 +1,89 @@
+//! The largest payment that the cluster can receive.
+
+use super::*;
+use muxd_lightning::invoice::Receivable;
+use std::cmp::Reverse;
+
+entries! {
+    // The chart replaces the old query's threshold with monitoring.minReceivableSat.
+    RECEIVABLE_LOW = Entry::warning(
+        "MuxReceivableLow",
+        &[Area::Liquidity],
+        "Run `muxcli hints` for the cause at each front node. A new channel may not count until it is announced, after six \
+         confirmations. If inbound liquidity is lacking, open or rebalance a channel.",
+    )
+    .needs(&[Need::Quorum])
+    .alert(30 * MINUTE, &[Label::When], "{job}: the largest receivable payment is below the threshold {when}")
+    .old_query(
+        r#"label_replace(max by (job, namespace) (mux_receivable_msat) / 1000 < 100000, "when", "now", "", "")
+        and on (job, namespace) max by (job, namespace) (mux_front_node_healthy) == 1
+        or on (job, namespace)
+        label_replace(max by (job, namespace) (mux_receivable_after_loss_msat) / 1000 < 100000, "when", "after losing one front node", "", "")
+        and on (job, namespace) sum by (job, namespace) (max by (job, namespace, node) (mux_front_node_healthy)) > 1"#,
+    );
+
+    LIQUIDITY_UNCHECKED = Entry::unchecked(
+        "MuxLiquidityUnchecked",
+        &[Area::Liquidity],
+        &[],
+        "Check again when the node is healthy and has listed its channels.",
+    );
+}
+
+pub(super) const CHECKS: &[Check] = &[
+    Check::Cluster(|context, facts| {
+        let min_sat = context.monitoring.get().copied().unwrap_or_default().min_receivable_sat;
+        Vec::from_iter(of_liquidity(facts.overview, context.config.invoices.hints, min_sat))
+    }),
+    Check::Cluster(|_, facts| unchecked(facts.overview)),
+];
+
+/// Checks what an invoice with this many route hints can receive, if the liquidity of every healthy node is known.
+fn of_liquidity(cluster: &GetOverviewResponse, hints: usize, min_sat: u64) -> Option<Finding> {
+    let healthy = cluster.front_nodes.iter().filter(|node| cluster.quorum && node.healthy);
+    let mut amounts = healthy.map(|node| node.reachable_msat).collect::<Option<Vec<u64>>>()?;
+    amounts.sort_by_key(|msat| Reverse(*msat));
+    let receivable = Receivable::of(amounts.iter().copied().take(hints));
+    let cases = [(receivable.all_msat, "now"), (receivable.after_loss_msat, "after losing one front node")];
+    // The first case needs one healthy node, and the second needs two.
+    let (msat, when) = cases.into_iter().take(amounts.len()).find(|(msat, _)| msat / 1_000 < min_sat)?;
+    let summary = format!("The largest receivable payment is {} sat {when}.", msat / 1_000);
+    Some(RECEIVABLE_LOW.raise(summary).about(Label::When, when))
+}
+
+fn unchecked(cluster: &GetOverviewResponse) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for node in cluster.front_nodes.iter().filter(|node| cluster.quorum && !node.disabled) {
+        if !node.healthy || node.reachable_msat.is_none() {
+            let summary = format!("The amount that {} can receive is unknown.", node.alias);
+            found.push(LIQUIDITY_UNCHECKED.raise(summary).about(Label::Node, &node.alias));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::mux::v1::FrontNodeOverview;
+
+    #[test]
+    fn known_liquidity_below_the_threshold_raises_an_alarm() {
+        let found = |amounts: &[Option<u64>], hints, min_sat| {
+            let nodes = amounts.iter().map(|msat| FrontNodeOverview {
+                healthy: true,
+                reachable_msat: *msat,
+                ..Default::default()
+            });
+            let cluster =
+                GetOverviewResponse { quorum: true, front_nodes: nodes.collect(), ..Default::default() };
+            of_liquidity(&cluster, hints, min_sat).map(|found| found.alarm.summary)
+        };
+        assert_eq!(found(&[Some(100_000)], 3, 100), None);
+        assert_eq!(found(&[Some(0), None], 3, 100), None);
+        assert_eq!(found(&[Some(0)], 3, 0), None);
+        assert!(found(&[Some(5_000)], 3, 100).unwrap().ends_with("5 sat now."));
+        assert!(found(&[Some(5_000), Some(100_000)], 3, 100).unwrap().contains("5 sat after losing"));
+        assert!(found(&[Some(100_000), Some(100_000)], 1, 100).unwrap().contains(" 0 sat after losing"));
+    }
+}

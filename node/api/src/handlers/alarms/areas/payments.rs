@@ -1,0 +1,94 @@
+//! The incoming payments that need an operator.
+
+use super::*;
+use mux_raft::machine::State;
+use muxd_replica::telemetry::recent::REPLAYED;
+
+entries! {
+    MONEY_AT_STAKE = Entry::critical(
+        "MuxMoneyAtStake",
+        &[Area::Payments],
+        "Search the replicas' log output for ALARM. The line names the HTLC and says what to do.",
+    )
+    .needs(&[Need::Quorum, Need::Reports])
+    .alert(0, &[Label::Alarm, Label::Node], "{job}: funds are at risk and a payment needs an operator ({alarm} {node})")
+    .only(r#"alarm!="in_doubt""#)
+    .old_query(
+        r#"sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
+        or label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
+        or label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
+        or label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", "")"#,
+    );
+
+    PAYMENT_NEAR_DEADLINE = Entry::critical(
+        "MuxPaymentNearDeadline",
+        &[Area::Payments],
+        "Settle or cancel the invoice now. The Front nodes page lists the unresolved HTLCs.",
+    )
+    .needs(&[Need::Quorum])
+    .alert(MINUTE, &[Label::Node], "{job}: LND {node} will automatically fail a held payment within ten blocks")
+    .old_query("min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10");
+}
+
+pub(super) const CHECKS: &[Check] = &[
+    Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_restore))),
+    Check::Metric(REPLAYED, Condition::Rose, |alarm, _| {
+        at_stake(alarm, format!("Funds are at risk: the alarm {alarm} was raised in the last ten minutes."))
+    }),
+    Check::Metric("mux_htlc_rescue_alarms_total", Condition::Rose, |node, _| {
+        let summary = format!("A settled HTLC at {node} is not final and about to expire.");
+        let remedy =
+            "Search the replicas' log output for CRITICAL. Force-close the channel if the line says so.";
+        at_stake("rescue", summary).about(Label::Node, node).remedy(remedy)
+    }),
+    Check::Metric("mux_htlc_unconfirmed", Condition::Above(0.0), |node, _| {
+        let summary = format!("The final resolution of an HTLC at {node} is unknown.");
+        let remedy = "Find out in LND whether it was paid, and record the result with `muxcli htlc resolve`.";
+        at_stake("unconfirmed", summary).about(Label::Node, node).remedy(remedy)
+    }),
+    Check::Metric("mux_link_unoffered_htlcs", Condition::Above(0.0), |node, _| {
+        let summary = format!("{node} no longer delivers a pending HTLC to the interceptor.");
+        let remedy = "Search the replicas' log output for ALARM. A settled HTLC needs a force-close before it expires.";
+        at_stake("unoffered", summary).about(Label::Node, node).remedy(remedy)
+    }),
+    Check::Metric("mux_htlc_min_blocks_to_deadline", Condition::Below(10.0), |node, _| {
+        let summary = format!("{node} will fail a held payment within ten blocks.");
+        PAYMENT_NEAR_DEADLINE.raise(summary).about(Label::Node, node)
+    }),
+];
+
+fn at_stake(alarm: &str, summary: String) -> Finding {
+    MONEY_AT_STAKE.raise(summary).about(Label::Alarm, alarm)
+}
+
+/// This cause fires no alert, because every restore has it for a moment. If it lasts, no replica becomes ready.
+fn of_restore(state: &State) -> Option<Finding> {
+    let in_doubt = state.restored().map_or(0, |restored| restored.in_doubt.len());
+    let summary = format!("After a restore, {in_doubt} HTLCs are in doubt, and their payments wait.");
+    let remedy = "Connect all front nodes. If one is lost for good, run `muxcli restore accept`.";
+    (in_doubt > 0).then(|| at_stake("in_doubt", summary).remedy(remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use muxd_replica::telemetry::recent::MetricValues;
+
+    #[test]
+    fn gauges_raise_an_alarm_by_their_value_and_counters_by_their_increase() {
+        let now = MetricValues::parse(
+            "# TYPE mux_htlc_unconfirmed gauge\n\
+             mux_htlc_unconfirmed{node=\"alice\"} 1\n\
+             mux_htlc_unconfirmed{node=\"bob\"} 0\n\
+             mux_htlc_min_blocks_to_deadline{node=\"bob\"} inf\n\
+             mux_alarms_total{alarm=\"unconfirmed\"} 4\n\
+             mux_alarms_total{alarm=\"decided_part_lost\"} 1\n\
+             mux_htlc_rescue_alarms_total{node=\"bob\"} 1\n",
+        );
+        let earlier = MetricValues::parse("mux_alarms_total{alarm=\"unconfirmed\"} 4");
+        let found = ReplicaFacts { now, earlier, ..Default::default() }.check_metrics(CHECKS);
+        let subjects =
+            found.iter().map(|one| ["alarm", "node"].map(|label| one.alarm.subject[label].as_str()));
+        assert_eq!(subjects.collect::<Vec<_>>(), [["rescue", "bob"], ["unconfirmed", "alice"]]);
+    }
+}

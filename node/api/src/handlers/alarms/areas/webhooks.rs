@@ -1,0 +1,50 @@
+//! The delivery of webhook events.
+
+use super::*;
+use mux_proto::mux::v1::WebhookFailure;
+use muxd_replica::webhook::{LatestFailures, is_refused_destination};
+
+entries! {
+    // A failed attempt fires no alert, and a dead letter does so for an hour. The old query bridges a leader change.
+    WEBHOOK_FAILS = Entry::warning("MuxWebhookFails", &[Area::Webhooks], "The Webhooks page shows the receiver's error. The cluster keeps retrying.")
+        .needs(&[Need::Quorum, Need::Reports])
+        .alert(0, &[], "{job}: a webhook event has been undelivered for 10 minutes, or became a dead letter")
+        .only(r#"cause="undelivered""#)
+        .query(r#"sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0"#)
+        .old_query("max by (job, namespace) (max_over_time(mux_webhook_oldest_undelivered_seconds[2m])) > 600");
+}
+
+pub(super) const CHECKS: &[Check] = &[
+    Check::Metric("mux_webhook_oldest_undelivered_seconds", Condition::Above(600.0), |_, _| {
+        let finding = fails("undelivered", "A webhook event has been undelivered for ten minutes.".into());
+        finding.remedy("Send a test event from the Webhooks page to see the error.")
+    }),
+    Check::Metric("mux_webhook_dead_letters", Condition::Above(0.0), |_, _| {
+        let finding =
+            fails("dead_letters", "A webhook has dead letters, so its receiver has missed events.".into());
+        finding.remedy("Fix the cause, and redeliver them from the Webhooks page.")
+    }),
+    Check::Replica(|context, _| {
+        let failures = context.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();
+        failures.iter().map(of_failure).collect()
+    }),
+];
+
+fn fails(cause: &str, summary: String) -> Finding {
+    WEBHOOK_FAILS.raise(summary).about(Label::Cause, cause)
+}
+
+/// The finding omits the receiver's error, which only those who may list the webhook can read.
+fn of_failure(failure: &WebhookFailure) -> Finding {
+    let id = failure.webhook_id;
+    let finding = if is_refused_destination(&failure.error) {
+        let summary = format!(
+            "The leader sends nothing to webhook {id}, because its webhooks.allow lacks the destination's network."
+        );
+        let remedy = "Run `muxcli settings --webhooks-allow`, or correct the key in the leader's muxd.toml if it is set there.";
+        fails("refused", summary).remedy(remedy)
+    } else {
+        fails("receiver", format!("The receiver of webhook {id} is failing, so its events are delayed."))
+    };
+    finding.about(Label::Webhook, &id.to_string())
+}

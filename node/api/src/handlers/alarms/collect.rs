@@ -1,0 +1,132 @@
+//! Gathers the facts, runs the checks, and adds their findings to a response.
+
+use super::areas::{self, backups, disks, offers};
+use super::facts::{Check, ClusterFacts, ProbedNode, ProxyProbe, ReplicaFacts, Reports};
+use super::finding::Finding;
+use crate::handlers::console::RESPONSE_TIMEOUT;
+use crate::handlers::context::Context;
+use futures::future::join_all;
+use mux_proto::mux::raft::v1::RelayResponse;
+use mux_proto::mux::v1::{FirewallStatus, GetOverviewResponse};
+use mux_raft::members::MemberView;
+use mux_raft::types::NodePubkey;
+use muxd_replica::link::{FrontNodeView, Links};
+use muxd_replica::telemetry::recent;
+use std::collections::BTreeMap;
+use tokio::time::timeout;
+
+/// Adds this replica's own findings to its report, and the facts that the called replica compares.
+pub(in crate::handlers) fn add_own_findings(context: &Context, report: &mut RelayResponse) {
+    let (now, earlier) = recent::now_and_earlier();
+    let id = context.consensus.status().borrow().id;
+    let facts = ReplicaFacts { id, now_ms: context.wiring.clock.wall_ms(), now, earlier };
+    let mut all = Vec::new();
+    for (_, checks) in areas::ALL {
+        all.extend(facts.check_metrics(checks));
+        for check in *checks {
+            if let Check::Replica(run) = check {
+                all.extend(run(context, &facts));
+            }
+        }
+    }
+    (report.alarms, report.unchecked) = Finding::encode(&all);
+    (report.disk_free_bytes, report.disk_size_bytes) = disks::free_and_size(&facts.now).unzip();
+    (report.offers_without_path, report.offers_with_one_path) = offers::own_counts(context).unzip();
+}
+
+/// Adds the disks, the last backup and the findings of the whole cluster, and returns those findings. `members` is the
+/// leader's view.
+pub(in crate::handlers) async fn add_findings(
+    context: &Context,
+    overview: &mut GetOverviewResponse,
+    reports: &Reports,
+    members: &[MemberView],
+    firewalls: &BTreeMap<NodePubkey, FirewallStatus>,
+) -> Vec<Finding> {
+    let mut views = context.running_links.get().map(Links::views).unwrap_or_default();
+    views.sort_by(|one, other| one.alias.cmp(&other.alias));
+    let nodes = join_all(views.into_iter().map(|view| probe(view, firewalls))).await;
+    overview.checked_at_ms = context.wiring.clock.wall_ms();
+    add_storage(overview, reports);
+    context.note_backup(overview.last_backup_ms.unwrap_or(0));
+    let now = context.wiring.clock.monotonic();
+    let mut restarting = context.alarm_history.lock().restarting(&overview.replicas, now);
+    restarting.extend(members.iter().filter(|member| member.leaving).map(|member| member.id));
+
+    let facts = ClusterFacts { overview, reports, nodes, restarting };
+    let mut all = Vec::new();
+    for check in areas::ALL.iter().flat_map(|(_, checks)| *checks) {
+        if let Check::Cluster(run) = check {
+            all.extend(run(context, &facts));
+        }
+    }
+    add_reported(&mut all, reports);
+    context.alarm_history.lock().review(&mut all, now);
+    all.sort_by_key(|finding| finding.severity);
+    (overview.alarms, overview.unchecked) = Finding::encode(&all);
+    all
+}
+
+/// Adds each reported finding once. A replica before version 0.9.0 sends no areas and no subject, so its copy is the
+/// last choice.
+fn add_reported(all: &mut Vec<Finding>, reports: &Reports) {
+    let mut reported: Vec<_> =
+        reports.values().flat_map(|report| Finding::decode(&report.alarms, &report.unchecked)).collect();
+    reported.sort_by_key(|finding| (finding.alarm.areas.is_empty(), finding.alarm.expected));
+    for new in reported {
+        if !all.iter().any(|one| one.alarm.name == new.alarm.name && one.alarm.summary == new.alarm.summary) {
+            all.push(new);
+        }
+    }
+}
+
+fn add_storage(overview: &mut GetOverviewResponse, reports: &Reports) {
+    let mut backup_times = Vec::new();
+    for replica in &mut overview.replicas {
+        let report = reports.get(&replica.id);
+        replica.disk_free_bytes = report.and_then(|report| report.disk_free_bytes);
+        replica.disk_size_bytes = report.and_then(|report| report.disk_size_bytes);
+        backup_times.push(report.and_then(|report| report.last_backup_ms));
+    }
+    overview.last_backup_ms = backups::latest(&backup_times);
+}
+
+async fn probe(view: FrontNodeView, firewalls: &BTreeMap<NodePubkey, FirewallStatus>) -> ProbedNode {
+    let proxy = match view.client.as_ref().zip(firewalls.get(&view.node)) {
+        None => ProxyProbe::Failed("this replica is not connected to it".into()),
+        Some((client, _)) if !client.is_shared() => ProxyProbe::Absent,
+        Some((_, status)) if !status.error.is_empty() => ProxyProbe::Failed(status.error.clone()),
+        Some((client, status)) => match timeout(RESPONSE_TIMEOUT, client.list_channel_slots()).await {
+            Ok(Ok(slots)) => {
+                ProxyProbe::Responded { channels: slots.channels, warnings: status.warnings.clone() }
+            }
+            Ok(Err(error)) => ProxyProbe::Failed(error.to_string()),
+            Err(_) => ProxyProbe::Failed("its proxy did not respond in time".into()),
+        },
+    };
+    ProbedNode { node: view.node, alias: view.alias, journal: view.journal, proxy }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handlers::alarms::Severity;
+    use mux_proto::mux::v1::Alarm;
+
+    #[test]
+    fn reports_of_older_and_newer_replicas_count_and_a_shared_finding_keeps_its_subject() {
+        let bare = |name: &str| Alarm { name: name.into(), critical: true, ..Alarm::default() };
+        let report = |alarms| RelayResponse { alarms, ..RelayResponse::default() };
+        let own = [disks::DATA_LOST.raise(String::new()).about_replica(2)];
+        let reports = [
+            (1, report(vec![bare("MuxDataLost"), bare("MuxUnknown")])),
+            (2, report(Finding::encode(&own).0)),
+        ];
+        let mut all = Vec::new();
+        add_reported(&mut all, &Reports::from(reports));
+        let found: Vec<_> =
+            all.iter().map(|one| (one.alarm.name.as_str(), one.alarm.subject.len())).collect();
+        assert_eq!(found, [("MuxDataLost", 1), ("MuxUnknown", 0)]);
+        assert!(all.iter().all(|one| one.severity == Severity::Critical));
+    }
+}

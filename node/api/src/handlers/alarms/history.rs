@@ -1,0 +1,121 @@
+//! What a replica remembers from one run of the checks to the next, to tell a routine procedure from a fault.
+
+use super::catalogue::{Entry, Severity};
+use super::finding::Finding;
+use mux_proto::mux::v1::ReplicaOverview;
+use mux_raft::types::ReplicaId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The time after a replica's start in which a run of the checks may still have facts from before it.
+const START_MARGIN: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Restart {
+    Stopped,
+    /// A new process called at this time, but has not been ready yet.
+    Started(Duration),
+}
+
+/// Times are relative to an arbitrary start.
+#[derive(Debug, Default)]
+pub(in crate::handlers) struct AlarmHistory {
+    /// When each current finding first appeared, by its name and subject.
+    first_seen: BTreeMap<String, Duration>,
+    restarts: BTreeMap<ReplicaId, Restart>,
+}
+
+impl AlarmHistory {
+    /// Records that a replica has called, and whether it is shutting down.
+    pub(in crate::handlers) fn heard(&mut self, id: ReplicaId, is_stopping: bool, now: Duration) {
+        if is_stopping {
+            self.restarts.insert(id, Restart::Stopped);
+        } else if self.is_stopped(id) {
+            self.started(id, now);
+        }
+    }
+
+    pub(super) fn started(&mut self, id: ReplicaId, now: Duration) {
+        self.restarts.insert(id, Restart::Started(now));
+    }
+
+    pub(in crate::handlers) fn is_stopped(&self, id: ReplicaId) -> bool {
+        self.restarts.get(&id) == Some(&Restart::Stopped)
+    }
+
+    /// Returns the replicas that are restarting. One that is ready, or has crashed after its start, no longer is.
+    pub(super) fn restarting(&mut self, replicas: &[ReplicaOverview], now: Duration) -> BTreeSet<ReplicaId> {
+        self.restarts.retain(|id, restart| {
+            replicas.iter().find(|replica| replica.id == *id).is_some_and(|replica| match *restart {
+                Restart::Stopped => true,
+                Restart::Started(at) => now < at + START_MARGIN || (replica.reachable && !replica.ready),
+            })
+        });
+        self.restarts.keys().copied().collect()
+    }
+
+    /// Sets the age of all current findings, and lowers the expected ones that are younger than their stated time.
+    pub(super) fn review(&mut self, findings: &mut [Finding], now: Duration) {
+        let earlier = std::mem::take(&mut self.first_seen);
+        for finding in findings {
+            let mut subject = Vec::from_iter(&finding.alarm.subject);
+            subject.sort();
+            let identity = format!("{} {subject:?}", finding.alarm.name);
+            let first_seen = earlier.get(&identity).copied().unwrap_or(now);
+            self.first_seen.insert(identity, first_seen);
+            finding.age = now.saturating_sub(first_seen);
+            let stated_secs = Entry::named(&finding.alarm.name).map_or(0, Entry::stated_secs);
+            finding.alarm.expected &= finding.age.as_secs() < stated_secs;
+            if finding.alarm.expected {
+                (finding.severity, finding.alarm.strict_only) = (Severity::Unchecked, true);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handlers::alarms::areas::replicas::REPLICA_MISSING;
+
+    #[test]
+    fn an_expected_finding_becomes_an_alarm_after_its_stated_time_and_a_fault_at_once() {
+        let mut history = AlarmHistory::default();
+        for (secs, id, is_expected, severity) in [
+            (1_000, 1, true, Severity::Unchecked),
+            (1_299, 1, true, Severity::Unchecked),
+            (1_300, 1, true, Severity::Warning),
+            (1_301, 2, false, Severity::Warning),
+            (1_302, 1, true, Severity::Unchecked),
+        ] {
+            let mut found = [REPLICA_MISSING.raise(String::new()).about_replica(id).expected(is_expected)];
+            history.review(&mut found, Duration::from_secs(secs));
+            assert_eq!(found[0].severity, severity, "{secs}");
+            assert_eq!(found[0].alarm.expected, severity == Severity::Unchecked, "{secs}");
+        }
+    }
+
+    #[test]
+    fn a_replica_is_restarting_from_its_shutdown_until_it_is_ready_or_crashes() {
+        let mut history = AlarmHistory::default();
+        for (secs, call, reachable, ready, is_restarting) in [
+            (0, Some(false), false, false, false),
+            (10, Some(true), true, true, true),
+            (20, None, false, false, true),
+            (30, Some(false), false, false, true),
+            (40, None, true, false, true),
+            (50, None, true, true, false),
+            (60, None, true, false, false),
+            (70, Some(true), false, false, true),
+            (80, Some(false), true, false, true),
+            (90, None, false, false, false),
+        ] {
+            let now = Duration::from_secs(secs);
+            if let Some(is_stopping) = call {
+                history.heard(3, is_stopping, now);
+            }
+            let replica = ReplicaOverview { id: 3, reachable, ready, ..Default::default() };
+            assert_eq!(history.restarting(&[replica], now).contains(&3), is_restarting, "{secs}");
+        }
+    }
+}
