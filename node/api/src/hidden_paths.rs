@@ -123,8 +123,8 @@ fn edit_value(field: &FieldDescriptor, value: &mut Value) -> bool {
 }
 
 fn is_diagnostic(field: &FieldDescriptor) -> bool {
-    field.kind() == Kind::String
-        && field.name().rsplit('_').next().is_some_and(|word| DIAGNOSTICS.contains(&word))
+    let has_word = field.name().rsplit('_').next().is_some_and(|word| DIAGNOSTICS.contains(&word));
+    field.kind() == Kind::String && (has_word || field.full_name() == "mux.v1.Alarm.detail")
 }
 
 fn has_diagnostics(message: &MessageDescriptor, seen: &mut BTreeSet<String>) -> bool {
@@ -142,7 +142,7 @@ mod tests {
     use futures::stream;
     use http_body::Frame;
     use http_body_util::StreamBody;
-    use mux_proto::mux::v1::{FrontNodeInfo, ListFrontNodesResponse};
+    use mux_proto::mux::v1::{Alarm, FrontNodeInfo, GetOverviewResponse, ListFrontNodesResponse};
     use tower::ServiceExt as _;
 
     const FAULT: &str = "cannot read /var/lib/mux/archive: I/O error";
@@ -183,6 +183,18 @@ mod tests {
                 "it quotes the caller"
             );
         }
+    }
+
+    #[test]
+    fn paths_are_hidden_in_the_detail_of_an_alarm() {
+        let frame = |detail: &str| {
+            let alarms = vec![Alarm { detail: detail.into(), ..Default::default() }];
+            let response = GetOverviewResponse { alarms, ..Default::default() };
+            let length = u32::try_from(response.encoded_len()).unwrap().to_be_bytes();
+            [&[0], length.as_slice(), &response.encode_to_vec()].concat()
+        };
+        let kind = &WITH_DIAGNOSTICS["/mux.v1.ConsoleService/GetOverview"];
+        assert_eq!(edit_messages(kind, &frame(FAULT)), Some(frame(HIDDEN).into()));
     }
 
     #[test]
