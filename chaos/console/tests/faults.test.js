@@ -122,6 +122,16 @@ describe("the Overview under each of the demo's faults", () => {
     await page.unrouteAll({ behavior: "wait" });
   });
 
+  test("an expected finding is no alarm", async () => {
+    const page = await demo.page("overview");
+    await alter(page, "overview", () => ({
+      alarms: [{ name: "MuxVersionsDiffer", summary: "The versions differ.", expected: true, strict_only: true }],
+    }));
+    await sees(region(page, "Not checked"), "The versions differ.");
+    await sees(page, "No alarm is active.");
+    await page.unrouteAll({ behavior: "wait" });
+  });
+
   for (const [name, fault] of Object.entries(FAULTS)) {
     test(`${name}: an alarm names the fault, and the figures agree`, async (context) => {
       const page = await demo.page("overview");

@@ -91,7 +91,9 @@ impl Reading {
         let alarms = json["alarms"].as_array().with_context(|| format!("the alarms are unknown: {json}"))?;
         let mut findings = Vec::new();
         for alarm in alarms {
-            findings.push(Finding::of(alarm, if alarm["critical"] == true { "critical" } else { "warning" }));
+            let severity = if alarm["critical"] == true { "critical" } else { "warning" };
+            findings
+                .push(Finding::of(alarm, if alarm["strict_only"] == true { "unchecked" } else { severity }));
         }
         findings.extend(items(&json["unchecked"]).iter().map(|one| Finding::of(one, "unchecked")));
         Ok(Self { findings, json })

@@ -25,7 +25,7 @@ const UNKNOWN = {
  * @returns {Page}
  */
 export function overviewPage({ signal }) {
-  const cluster = new Live(signal, 1_000, () => Promise.all([get("overview"), get("hints")]));
+  const cluster = new Live(signal, 1_000, () => Promise.all([get("overview").then(regrouped), get("hints")]));
   const timeline = may("InspectionService/GetClusterTimeline") ? timelineCard(signal) : () => null;
   const payments = may("ConsoleService/GetPaymentSeries") ? paymentsCard(signal) : () => null;
   const current = { isCurrentWithoutQuorum: true };
@@ -189,4 +189,18 @@ function finding({ summary, remedy = "", detail }, mark, note) {
     h("p.muted", {}, note),
   ];
   return h("li", {}, mark, h("div", {}, text));
+}
+
+/**
+ * Moves the findings that need no action to `unchecked`. The API lists them as warnings, for older clients.
+ * @param {Overview} overview
+ * @returns {Overview}
+ */
+function regrouped(overview) {
+  const { alarms, unchecked = [] } = overview;
+  return {
+    ...overview,
+    alarms: alarms.filter((one) => !one.strict_only),
+    unchecked: [...alarms.filter((one) => one.strict_only), ...unchecked],
+  };
 }

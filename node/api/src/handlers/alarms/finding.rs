@@ -6,6 +6,9 @@ use mux_proto::mux::v1::{Alarm, GetOverviewResponse};
 use mux_raft::types::ReplicaId;
 use std::time::Duration;
 
+/// `muxcli doctor` of version 0.8.0 exits with 3 for any other name in a response's `unchecked`.
+const OPTIONAL_IN_0_8: [&str; 4] = ["MuxZonesUnset", "MuxProxyAbsent", "MuxJournalAbsent", "MuxBackupAbsent"];
+
 /// An alarm, or a check that could not be made. Only an [`Entry`] raises one.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -105,17 +108,42 @@ impl Finding {
     pub(super) fn decode(alarms: &[Alarm], unchecked: &[Alarm]) -> Vec<Self> {
         let finding =
             |alarm: &Alarm| Self { severity: Severity::Unchecked, alarm: alarm.clone(), age: Duration::ZERO };
-        let alarms = alarms.iter().map(|alarm| finding(alarm).critical(alarm.critical));
+        let alarms = alarms.iter().map(|alarm| {
+            if alarm.strict_only { finding(alarm) } else { finding(alarm).critical(alarm.critical) }
+        });
         alarms.chain(unchecked.iter().map(finding)).collect()
     }
 
-    /// Returns the alarms, and the checks that could not be made.
+    /// Returns the two lists of a response. What counts only with `--strict` is a warning for a client of version 0.8.0.
     pub(super) fn encode(findings: &[Self]) -> (Vec<Alarm>, Vec<Alarm>) {
         let (mut alarms, mut unchecked) = (Vec::new(), Vec::new());
         for Self { severity, alarm, .. } in findings {
-            let list = if *severity == Severity::Unchecked { &mut unchecked } else { &mut alarms };
+            let is_unchecked = *severity == Severity::Unchecked
+                && (!alarm.strict_only || OPTIONAL_IN_0_8.contains(&alarm.name.as_str()));
+            let list = if is_unchecked { &mut unchecked } else { &mut alarms };
             list.push(Alarm { critical: *severity == Severity::Critical, ..alarm.clone() });
         }
         (alarms, unchecked)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handlers::alarms::AlarmHistory;
+    use crate::handlers::alarms::areas::configuration::{VERSIONS_DIFFER, ZONES_UNSET};
+
+    #[test]
+    fn an_expected_finding_is_a_warning_for_an_old_client_and_unchecked_for_a_new_one() {
+        let mut found = [
+            VERSIONS_DIFFER.raise(String::new()).expected(true),
+            ZONES_UNSET.raise(String::new()),
+            replicas::REPLICA_UNCHECKED.raise(String::new()),
+        ];
+        AlarmHistory::default().review(&mut found, Duration::ZERO);
+        let (alarms, unchecked) = Finding::encode(&found);
+        assert!(alarms[0].name == "MuxVersionsDiffer" && !alarms[0].critical, "{alarms:?}");
+        assert_eq!((alarms.len(), unchecked.len()), (1, 2));
+        assert_eq!(Finding::decode(&alarms, &unchecked), found);
     }
 }
