@@ -15,7 +15,7 @@ mod gauge;
 mod history;
 
 pub use catalogue::{Area, Entry, Label, Need, Severity, Source, catalogue};
-pub(super) use collect::{add_findings, add_own_findings};
+pub(super) use collect::{add_findings, add_own_findings, confirmed_overview};
 pub use finding::Finding;
 pub use gauge::AlarmGauge;
 pub(super) use history::AlarmHistory;

@@ -23,6 +23,7 @@ pub(super) use replicas::RESPONSE_TIMEOUT;
 pub(super) use series::PaymentHistory;
 
 use super::RpcResult;
+use super::alarms::confirmed_overview;
 use super::context::Context;
 use super::error::ApiError;
 use anyhow::{Context as _, anyhow};
@@ -68,7 +69,7 @@ impl ConsoleService for ConsoleApi {
     }
 
     async fn get_overview(&self, _: Request<GetOverviewRequest>) -> RpcResult<GetOverviewResponse> {
-        Ok(Response::new(overview::get_overview(&self.0).await.0))
+        Ok(Response::new(confirmed_overview(&self.0).await.0))
     }
 
     async fn get_payment_series(

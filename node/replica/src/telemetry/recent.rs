@@ -17,7 +17,7 @@ pub const REPLAYED: &str = "mux_alarms_total";
 /// The recorder is global, so its history is too.
 static RECORDER: OnceLock<(PrometheusHandle, Mutex<VecDeque<MetricValues>>)> = OnceLock::new();
 
-/// The values of the metrics with at most one label, by name and label value.
+/// The values of the metrics with at most one label, by name and label value. Omits the buckets of histograms.
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 pub struct MetricValues(BTreeMap<(String, String), f64>);
@@ -31,7 +31,10 @@ impl MetricValues {
                 Some((name, labels)) => (name, labels.split_once("=\"")?.1.strip_suffix("\"}")?),
                 None => (series, ""),
             };
-            (!label.contains('"')).then_some(((name.to_owned(), label.to_owned()), value.parse().ok()?))
+            if name.ends_with("_bucket") || label.contains('"') {
+                return None;
+            }
+            Some(((name.to_owned(), label.to_owned()), value.parse().ok()?))
         };
         Self(text.lines().filter(|line| !line.starts_with('#')).filter_map(sample).collect())
     }

@@ -1,9 +1,10 @@
 //! Gathers the facts, runs the checks, and adds their findings to a response.
 
 use super::areas::{self, backups, disks, offers};
+use super::catalogue::Severity;
 use super::facts::{Check, ClusterFacts, ProbedNode, ProxyProbe, ReplicaFacts, Reports};
 use super::finding::Finding;
-use crate::handlers::console::RESPONSE_TIMEOUT;
+use crate::handlers::console::{RESPONSE_TIMEOUT, get_overview};
 use crate::handlers::context::Context;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1::RelayResponse;
@@ -13,7 +14,27 @@ use mux_raft::types::NodePubkey;
 use muxd_replica::link::{FrontNodeView, Links};
 use muxd_replica::telemetry::recent;
 use std::collections::BTreeMap;
-use tokio::time::timeout;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// How long a new alarm is watched before it is reported. Handing over a link or the leadership takes less.
+const CONFIRM_TIME: Duration = Duration::from_secs(1);
+
+/// Returns the overview and its findings. Repeats the checks while an alarm is new, but starts none after
+/// [`CONFIRM_TIME`], because `muxcli status` waits only three seconds.
+pub(in crate::handlers) async fn confirmed_overview(
+    context: &Context,
+) -> (GetOverviewResponse, Vec<Finding>) {
+    let deadline = Instant::now() + CONFIRM_TIME;
+    loop {
+        let (overview, findings) = Box::pin(get_overview(context)).await;
+        let is_new = |one: &Finding| one.severity != Severity::Unchecked && one.age < CONFIRM_TIME;
+        if !findings.iter().any(is_new) || Instant::now() >= deadline {
+            return (overview, findings);
+        }
+        sleep_until(deadline.min(Instant::now() + CONFIRM_TIME / 2)).await;
+    }
+}
 
 /// Adds this replica's own findings to its report, and the facts that the called replica compares.
 pub(in crate::handlers) fn add_own_findings(context: &Context, report: &mut RelayResponse) {
@@ -110,7 +131,6 @@ async fn probe(view: FrontNodeView, firewalls: &BTreeMap<NodePubkey, FirewallSta
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::handlers::alarms::Severity;
     use mux_proto::mux::v1::Alarm;
 
     #[test]

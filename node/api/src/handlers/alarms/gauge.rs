@@ -2,8 +2,8 @@
 //! neither a leader nor a quorum. The text bypasses the metrics recorder, which cannot forget a series.
 
 use super::catalogue::{Entry, Label};
+use super::collect::confirmed_overview;
 use super::finding::Finding;
-use crate::handlers::console::get_overview;
 use crate::handlers::context::Context;
 use mux_proto::mux::v1::GetOverviewResponse;
 use mux_raft::types::ReplicaId;
@@ -66,9 +66,9 @@ async fn run(context: Arc<Context>, gauge: Arc<AlarmGauge>) {
     // A replica that has just started is not cut off. Its first run also tells the others that it is back.
     let _ = timeout(INTERVAL, raft.wait_for(|raft| raft.quorum)).await;
     context.alarm_history.lock().started(id, context.wiring.clock.monotonic());
-    let (mut series, mut runs_left) = (Series::default(), 2_u32);
+    let (mut series, mut runs_left) = (Series::default(), 1_u32);
     loop {
-        let (overview, findings) = Box::pin(get_overview(&context)).await;
+        let (overview, findings) = confirmed_overview(&context).await;
         let term = raft.borrow().term;
         series.update(&findings, &overview, (id, term), context.wiring.clock.monotonic());
         let text = series.to_text();
@@ -101,12 +101,14 @@ impl Series {
         (id, term): (ReplicaId, u64),
         now: Duration,
     ) {
+        // A replica that is catching up has a quorum, but an old state.
+        let is_up_to_date = overview.quorum && overview.replicas.iter().any(|one| one.id == id && one.ready);
         let mut current = BTreeSet::new();
         for finding in findings {
             let is_own = finding.alarm.subject.get(Label::Replica.name()) == Some(&id.to_string());
             let delay_secs = Entry::named(&finding.alarm.name).map_or(0, |entry| entry.delay_secs);
             for area in &finding.alarm.areas {
-                let labels = labels(finding, area, !overview.quorum && !is_own);
+                let labels = labels(finding, area, !is_up_to_date && !is_own);
                 if finding.age.as_secs() >= delay_secs || self.exported.contains(&labels) {
                     current.insert(labels);
                 }
@@ -148,7 +150,8 @@ mod tests {
 
     /// Runs the checks on replica 1. Term 0 stands for a lost quorum.
     fn update(series: &mut Series, findings: &[Finding], term: u64, secs: u64) -> Vec<String> {
-        let leader = ReplicaOverview { leader: term > 0, reachable: true, ..Default::default() };
+        let leader =
+            ReplicaOverview { id: 1, leader: term > 0, reachable: true, ready: true, ..Default::default() };
         let overview = GetOverviewResponse { quorum: term > 0, replicas: vec![leader], ..Default::default() };
         series.update(findings, &overview, (1, term), Duration::from_secs(secs));
         series.to_text().lines().skip(2).map(str::to_owned).collect()
@@ -167,6 +170,15 @@ mod tests {
                 r#"mux_alarm_active{name="MuxZoneMajority",severity="warning",area="zones",zone="a\"b",isolated="true"} 1"#,
             ]
         );
+    }
+
+    #[test]
+    fn a_replica_that_is_catching_up_marks_its_findings_as_isolated() {
+        let replicas = vec![ReplicaOverview { id: 1, reachable: true, ..Default::default() }];
+        let overview = GetOverviewResponse { quorum: true, replicas, ..Default::default() };
+        let mut series = Series::default();
+        series.update(&[clocks::TIME_WRONG.raise(String::new())], &overview, (1, 1), Duration::ZERO);
+        assert!(series.to_text().ends_with(",isolated=\"true\"} 1\n"), "{}", series.to_text());
     }
 
     #[test]

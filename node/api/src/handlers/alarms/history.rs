@@ -10,6 +10,18 @@ use std::time::Duration;
 /// The time after a replica's start in which a run of the checks may still have facts from before it.
 const START_MARGIN: Duration = Duration::from_secs(2);
 
+/// How long a finding is remembered after its end. It exceeds the longest pause of a crash loop in Kubernetes.
+const RECURRENCE_MAX: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+struct Sighting {
+    last: Duration,
+    /// How long the finding has lasted without interruption.
+    age: Duration,
+    /// Includes its earlier occurrences.
+    total: Duration,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Restart {
     Stopped,
@@ -20,8 +32,9 @@ enum Restart {
 /// Times are relative to an arbitrary start.
 #[derive(Debug, Default)]
 pub(in crate::handlers) struct AlarmHistory {
-    /// When each current finding first appeared, by its name and subject.
-    first_seen: BTreeMap<String, Duration>,
+    /// The recent findings, by their name and subject.
+    sightings: BTreeMap<String, Sighting>,
+    reviewed_at: Duration,
     restarts: BTreeMap<ReplicaId, Restart>,
 }
 
@@ -54,22 +67,32 @@ impl AlarmHistory {
         self.restarts.keys().copied().collect()
     }
 
-    /// Sets the age of all current findings, and lowers the expected ones that are younger than their stated time.
+    /// Sets the age of all current findings, and lowers the expected ones until they have lasted for their stated time.
+    /// The occurrences add up, so that a loop of graceful restarts becomes an alarm.
     pub(super) fn review(&mut self, findings: &mut [Finding], now: Duration) {
-        let earlier = std::mem::take(&mut self.first_seen);
+        let previous_run = std::mem::replace(&mut self.reviewed_at, now);
         for finding in findings {
             let mut subject = Vec::from_iter(&finding.alarm.subject);
             subject.sort();
             let identity = format!("{} {subject:?}", finding.alarm.name);
-            let first_seen = earlier.get(&identity).copied().unwrap_or(now);
-            self.first_seen.insert(identity, first_seen);
-            finding.age = now.saturating_sub(first_seen);
+            let seen = self
+                .sightings
+                .entry(identity)
+                .or_insert_with(|| Sighting { last: now, ..Sighting::default() });
+            if seen.last >= previous_run.min(now) {
+                let elapsed = now.saturating_sub(seen.last);
+                (seen.age, seen.total) = (seen.age + elapsed, seen.total + elapsed);
+            } else {
+                seen.age = Duration::ZERO;
+            }
+            (seen.last, finding.age) = (now, seen.age);
             let stated_secs = Entry::named(&finding.alarm.name).map_or(0, Entry::stated_secs);
-            finding.alarm.expected &= finding.age.as_secs() < stated_secs;
+            finding.alarm.expected &= seen.total.as_secs() < stated_secs;
             if finding.alarm.expected {
                 (finding.severity, finding.alarm.strict_only) = (Severity::Unchecked, true);
             }
         }
+        self.sightings.retain(|_, seen| now < seen.last + RECURRENCE_MAX);
     }
 }
 
@@ -92,6 +115,26 @@ mod tests {
             history.review(&mut found, Duration::from_secs(secs));
             assert_eq!(found[0].severity, severity, "{secs}");
             assert_eq!(found[0].alarm.expected, severity == Severity::Unchecked, "{secs}");
+        }
+    }
+
+    #[test]
+    fn an_expected_finding_that_keeps_returning_becomes_an_alarm_until_it_has_stayed_away() {
+        let mut history = AlarmHistory::default();
+        for (secs, severity, age_secs) in [
+            (0, Some(Severity::Unchecked), 0),
+            (200, Some(Severity::Unchecked), 200),
+            (210, None, 0),
+            (220, Some(Severity::Unchecked), 0),
+            (320, Some(Severity::Warning), 100),
+            (920, None, 0),
+            (930, Some(Severity::Unchecked), 0),
+        ] {
+            let mut found =
+                Vec::from_iter(severity.map(|_| REPLICA_MISSING.raise(String::new()).expected(true)));
+            history.review(&mut found, Duration::from_secs(secs));
+            let reviewed = found.first().map(|one| (one.severity, one.age.as_secs()));
+            assert_eq!(reviewed, severity.map(|severity| (severity, age_secs)), "{secs}");
         }
     }
 

@@ -419,7 +419,7 @@ pub const CATALOGUE: &[Metric] = &[
             "zone",
         ],
         "1 for each area of each finding that `muxcli status` shows at this replica; the \
-         series ends with the finding. `isolated` marks what a replica without a quorum reports about the cluster",
+         series ends with the finding. `isolated` marks what a replica that lags or has no quorum reports about the cluster",
     ),
     counter("mux_alarm_checks_total", &[], "Runs of the checks that update `mux_alarm_active`"),
     gauge(
