@@ -90,6 +90,31 @@ tests:
               summary: "alice: take a backup, because the journal will soon lack data that a restore needs"
               runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
 
+  - name: a critical finding pages once, even if its own alert is a warning, and an alarm right after a start pages
+    interval: 1m
+    input_series:
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxRestoreIncomplete",severity="critical"}', values: '1x7'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxNoStream",severity="critical",node="alice"}', values: '1x7'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxZoneMajority",severity="warning",zone="x"}', values: '1x7'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-1",name="MuxLinkDown",severity="critical",isolated="true"}', values: '1x7'}
+      - {series: 'mux_alarms_total{job="mux",instance="mux-0",alarm="decided_part_lost"}', values: '0 1x6'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MuxCriticalFinding}
+      - eval_time: 6m
+        alertname: MuxCriticalFinding
+        exp_alerts:
+          - exp_labels: {job: mux, name: MuxRestoreIncomplete, severity: critical}
+            exp_annotations:
+              summary: "mux: MuxRestoreIncomplete has a critical cause; muxcli status gives the remedy"
+              runbook_url: deploy/runbooks/MuxCriticalFinding.md
+      - eval_time: 2m
+        alertname: MuxMoneyAtStake
+        exp_alerts:
+          - exp_labels: {job: mux, alarm: decided_part_lost, severity: critical}
+            exp_annotations:
+              summary: "mux: funds are at risk and a payment needs an operator (decided_part_lost )"
+              runbook_url: deploy/runbooks/MuxMoneyAtStake.md
+
   - name: a rolling upgrade fires no alert
     interval: 15s
     # Each replica is down for one minute, and leadership moves at each restart.

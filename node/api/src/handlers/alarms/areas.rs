@@ -29,6 +29,7 @@ pub mod journals;
 pub mod liquidity;
 pub mod nodes;
 pub mod offers;
+pub mod paging;
 pub mod payments;
 pub mod proxies;
 pub mod replicas;
@@ -51,4 +52,5 @@ pub(super) const ALL: &[(&[Entry], &[Check])] = &[
     (payments::ENTRIES, payments::CHECKS),
     (sending::ENTRIES, sending::CHECKS),
     (webhooks::ENTRIES, webhooks::CHECKS),
+    (paging::ENTRIES, &[]),
 ];

@@ -10,12 +10,13 @@ entries! {
         &[Area::Payments],
         "Search the replicas' log output for ALARM. The line names the HTLC and says what to do.",
     )
+    // The check cannot tell a new alarm from a replayed one while the replica starts.
+    .query("sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0")
     .needs(&[Need::Quorum, Need::Reports])
     .alert(0, &[Label::Alarm, Label::Node], "{job}: funds are at risk and a payment needs an operator ({alarm} {node})")
     .only(r#"alarm!="in_doubt""#)
     .old_query(
-        r#"sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
-        or label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
+        r#"label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
         or label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
         or label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", "")"#,
     );
