@@ -14,9 +14,10 @@ use muxd_api::handlers::alarms::areas::backups::RESTORE_INCOMPLETE;
 use muxd_api::handlers::alarms::areas::guarantees::GUARANTEE_OFF;
 use muxd_api::handlers::alarms::areas::sending::NODE_CANNOT_PAY;
 use muxd_api::handlers::alarms::{Area, Finding, Severity};
+use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -47,15 +48,30 @@ impl ClusterReport {
     }
 
     fn findings_text(&self) -> String {
-        let text = |one: &Finding| match one.severity {
-            Severity::Warning if one.is(&GUARANTEE_OFF) => finding::text_after("GUARANTEE OFF", one),
-            Severity::Warning => finding::text_after(&format!("ALARM {}", one.alarm.name), one),
-            _ => finding::to_text(one),
+        let all = match &self.0 {
+            Ok(overview) => Finding::all_of(overview),
+            Err(why) => {
+                return format!("\nCannot check the alarms, or which replicas are reachable: {why:#}\n");
+            }
         };
-        match &self.0 {
-            Ok(overview) => Finding::all_of(overview).iter().map(text).collect(),
-            Err(why) => format!("\nCannot check the alarms, or which replicas are reachable: {why:#}\n"),
+        let (mut text, mut unchecked) = (String::new(), BTreeSet::new());
+        for one in &all {
+            match one.severity {
+                Severity::Unchecked if !one.alarm.expected => {
+                    unchecked.extend(one.alarm.areas.iter().map(String::as_str))
+                }
+                Severity::Warning if one.is(&GUARANTEE_OFF) => {
+                    text += &finding::text_after("GUARANTEE OFF", one)
+                }
+                Severity::Warning => text += &finding::text_after(&format!("ALARM {}", one.alarm.name), one),
+                _ => text += &finding::to_text(one),
+            }
         }
+        if !unchecked.is_empty() {
+            let areas = Vec::from_iter(unchecked).join(", ");
+            text += &format!("\nNot fully checked: {}. `muxcli doctor` says why.\n", shown::line(&areas));
+        }
+        text
     }
 
     fn findings_json(&self, is_wanted: fn(&Finding) -> bool) -> Option<Vec<Value>> {
