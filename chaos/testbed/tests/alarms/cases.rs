@@ -2,6 +2,7 @@
 
 use crate::case::Case;
 use crate::entry::Entry;
+use muxd::api::alarms::{Severity, catalogue};
 
 /// A row's name and its function.
 type Row = (&'static str, fn() -> Case);
@@ -24,11 +25,12 @@ macro_rules! rows {
 }
 
 mod nodes;
+mod paging;
 mod payments;
 mod replicas;
 
 fn all() -> Vec<Row> {
-    [replicas::ROWS, nodes::ROWS, payments::ROWS].concat()
+    [replicas::ROWS, nodes::ROWS, payments::ROWS, paging::ROWS].concat()
 }
 
 #[test]
@@ -41,4 +43,12 @@ fn every_row_has_a_known_alarm_a_cause_and_a_remedy() {
         assert!(!surfaces.is_empty() && surfaces.iter().all(|one| usual.contains(one)), "{name}");
         assert_eq!(case.volume_megabytes.is_some(), name.contains("small_volume"), "{name}");
     }
+}
+
+#[test]
+fn every_alarm_of_the_catalogue_has_a_row() {
+    let caused: Vec<_> = all().into_iter().map(|(_, row)| row().alarm).collect();
+    let alarms = catalogue().filter(|entry| entry.severity != Severity::Unchecked).map(|entry| entry.name);
+    let missing: Vec<_> = alarms.filter(|name| !caused.contains(name)).collect();
+    assert!(missing.is_empty(), "add a row to tests/alarms/cases/ for each of {missing:?}");
 }

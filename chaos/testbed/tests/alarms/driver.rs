@@ -1,7 +1,7 @@
 //! Runs one row of the table.
 
 use crate::case::Case;
-use crate::entry::Entry;
+use crate::entry::{Entry, FOR_MAX};
 use crate::monitored::{MonitoredCluster, Step};
 use crate::observer::{Finding, METRIC_REFRESH, Observer, Reading, Surface};
 use crate::support::{cluster_permit, slow_elections};
@@ -13,9 +13,6 @@ use std::time::Duration;
 
 /// The time that a scrape and an evaluation of the rules take, on a busy machine.
 const SCRAPE_DELAY: Duration = Duration::from_secs(8);
-
-/// An alert whose `for` is longer only has to be pending.
-const FOR_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(case: Case) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -99,11 +96,11 @@ async fn wait_raised(
     };
     let is_shown = |surface: Surface, reading: anyhow::Result<Reading>| {
         let reading = reading?;
-        let is_raised = |finding: &Finding| (finding.severity == "unchecked") == entry.is_unchecked;
+        let is_raised = |finding: &Finding| finding.severity != "unchecked" || entry.may_be_unchecked;
         anyhow::ensure!(reading.named(alarm).any(is_raised), "the alarm is absent");
-        if surface == Surface::Doctor {
-            let result = &reading.json["checks"][entry.area];
-            anyhow::ensure!(result.is_string() && *result != "ok", "the area {} is {result}", entry.area);
+        for area in entry.areas.iter().filter(|_| surface == Surface::Doctor) {
+            let result = &reading.json["checks"][area.name()];
+            anyhow::ensure!(result.is_string() && *result != "ok", "the area {} is {result}", area.name());
         }
         anyhow::Ok(())
     };

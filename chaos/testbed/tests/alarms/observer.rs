@@ -26,8 +26,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that an alarm has to clear. It includes the backoff of a link, and the delays of the metric and the rules.
 const CLEAR_MAX: Duration = Duration::from_secs(90);
 
-/// These depend on the disk and the load of the machine that runs the tests, so only their own rows check them.
-const MACHINE_ALARMS: [&str; 3] = ["MuxJournalVolatile", "MuxRoomEnds", "MuxSlow"];
+/// Only their own rows check these. The first repeats another alarm, and the others depend on the disk and the load of
+/// the machine that runs the tests.
+const IGNORED_ALARMS: [&str; 4] = ["MuxCriticalFinding", "MuxJournalVolatile", "MuxRoomEnds", "MuxSlow"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Surface {
@@ -54,7 +55,7 @@ impl Surface {
 #[display("{name} ({severity}): {text}")]
 pub(crate) struct Finding {
     pub(crate) name: String,
-    /// `critical`, `warning` or `unchecked`.
+    /// `critical`, `warning`, `unchecked`, or `isolated` for a series that the rules ignore.
     pub(crate) severity: String,
     /// The `for` of an alert that does not fire yet.
     pub(crate) pending_for: Option<Duration>,
@@ -71,7 +72,7 @@ impl Finding {
     /// Returns whether a healthy cluster must not show this.
     pub(crate) fn is_alarm(&self) -> bool {
         matches!(self.severity.as_str(), "critical" | "warning")
-            && !MACHINE_ALARMS.contains(&self.name.as_str())
+            && !IGNORED_ALARMS.contains(&self.name.as_str())
     }
 }
 
@@ -234,18 +235,22 @@ impl Observer {
     }
 
     async fn metric(&self) -> anyhow::Result<Reading> {
-        let (mut findings, mut has_response) = (Vec::new(), false);
+        let mut pages = Vec::new();
         for (replica, address) in &self.replicas {
             let Ok(page) = fetch(*address, "/metrics").await else { continue };
-            has_response = true;
-            findings.extend(String::from_utf8(page)?.lines().filter_map(|line| active_alarm(replica, line)));
+            pages.push((replica, String::from_utf8(page)?));
         }
-        ensure!(has_response, "no replica serves its metrics");
+        ensure!(!pages.is_empty(), "no replica serves its metrics");
+        let has_quorum = pages.iter().any(|(_, page)| page.contains("\nmux_raft_has_quorum 1\n"));
+        let mut findings = Vec::new();
+        for (replica, page) in &pages {
+            findings.extend(page.lines().filter_map(|line| active_alarm(replica, line, has_quorum)));
+        }
         Ok(Reading { findings, json: Value::Null })
     }
 }
 
-fn active_alarm(replica: &str, line: &str) -> Option<Finding> {
+fn active_alarm(replica: &str, line: &str, has_quorum: bool) -> Option<Finding> {
     let (labels, value) = line.strip_prefix("mux_alarm_active{")?.rsplit_once("} ")?;
     let label = |key: &str| {
         let value = labels.split(',').find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='));
@@ -253,7 +258,11 @@ fn active_alarm(replica: &str, line: &str) -> Option<Finding> {
     };
     (value.parse::<f64>().unwrap() > 0.0).then(|| Finding {
         name: label("name"),
-        severity: label("severity"),
+        severity: if has_quorum && labels.contains(",isolated=") {
+            "isolated".into()
+        } else {
+            label("severity")
+        },
         pending_for: None,
         text: format!("{replica} exports {line}"),
     })
