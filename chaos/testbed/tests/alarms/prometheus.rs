@@ -70,7 +70,7 @@ impl Prometheus {
         let program = program.expect("prometheus must be on the PATH; `.ci/run alarms` installs it");
         let (dir, address) = (cluster.dir().join("prometheus"), ports::free(1).unwrap()[0]);
         let config = json!({
-            "global": { "scrape_interval": "2s", "evaluation_interval": "1s" },
+            "global": { "scrape_interval": "2s", "evaluation_interval": "2s" },
             "rule_files": ["rules.yaml"],
             "scrape_configs": [{ "job_name": "mux", "file_sd_configs": [{ "files": ["targets.json"] }] }],
         });
