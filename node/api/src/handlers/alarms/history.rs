@@ -10,11 +10,10 @@ use std::time::Duration;
 /// The time after a replica's start in which a run of the checks may still have facts from before it.
 const START_MARGIN: Duration = Duration::from_secs(2);
 
-/// How long a finding is remembered after its end. It exceeds the longest pause of a crash loop in Kubernetes.
-const RECURRENCE_MAX: Duration = Duration::from_secs(600);
-
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Sighting {
+    /// The entry's stated time, for which the finding is also remembered after its end.
+    stated: Duration,
     last: Duration,
     /// How long the finding has lasted without interruption.
     age: Duration,
@@ -70,29 +69,28 @@ impl AlarmHistory {
     /// Sets the age of all current findings, and lowers the expected ones until they have lasted for their stated time.
     /// The occurrences add up, so that a loop of graceful restarts becomes an alarm.
     pub(super) fn review(&mut self, findings: &mut [Finding], now: Duration) {
-        let previous_run = std::mem::replace(&mut self.reviewed_at, now);
+        // Concurrent runs may arrive out of order.
+        let previous_run = std::mem::replace(&mut self.reviewed_at, now).min(now);
+        self.sightings.retain(|_, seen| seen.last >= previous_run || now < seen.last + seen.stated);
         for finding in findings {
             let mut subject = Vec::from_iter(&finding.alarm.subject);
             subject.sort();
             let identity = format!("{} {subject:?}", finding.alarm.name);
-            let seen = self
-                .sightings
-                .entry(identity)
-                .or_insert_with(|| Sighting { last: now, ..Sighting::default() });
-            if seen.last >= previous_run.min(now) {
+            let stated = Duration::from_secs(Entry::named(&finding.alarm.name).map_or(0, Entry::stated_secs));
+            let new = Sighting { stated, last: now, age: Duration::ZERO, total: Duration::ZERO };
+            let seen = self.sightings.entry(identity).or_insert(new);
+            if seen.last >= previous_run {
                 let elapsed = now.saturating_sub(seen.last);
                 (seen.age, seen.total) = (seen.age + elapsed, seen.total + elapsed);
             } else {
                 seen.age = Duration::ZERO;
             }
             (seen.last, finding.age) = (now, seen.age);
-            let stated_secs = Entry::named(&finding.alarm.name).map_or(0, Entry::stated_secs);
-            finding.alarm.expected &= seen.total.as_secs() < stated_secs;
+            finding.alarm.expected &= seen.total < stated;
             if finding.alarm.expected {
                 (finding.severity, finding.alarm.strict_only) = (Severity::Unchecked, true);
             }
         }
-        self.sightings.retain(|_, seen| now < seen.last + RECURRENCE_MAX);
     }
 }
 
@@ -109,7 +107,7 @@ mod tests {
             (1_299, 1, true, Severity::Unchecked),
             (1_300, 1, true, Severity::Warning),
             (1_301, 2, false, Severity::Warning),
-            (1_302, 1, true, Severity::Unchecked),
+            (1_700, 1, true, Severity::Unchecked),
         ] {
             let mut found = [REPLICA_MISSING.raise(String::new()).about_replica(id).expected(is_expected)];
             history.review(&mut found, Duration::from_secs(secs));
