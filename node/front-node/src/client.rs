@@ -19,7 +19,7 @@ pub use clock_calls::check_time_caveat;
 pub use journal_calls::JournalReader;
 pub use payment_calls::{HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal};
 
-use super::error::{LndError, Refusal};
+use super::error::{LndError, PROXY_REFUSES, Refusal};
 use super::gate;
 use super::kind::{FRONT_NODE_KIND, NodeKind};
 use super::net::LndNet;
@@ -256,8 +256,7 @@ impl LndClient {
                 return Err(Refusal::InterceptorsPort { endpoint: self.endpoint.clone() }.into());
             }
             Some(kind) if kind == REFUSED.as_bytes() => {
-                let reason =
-                    "the proxy at this address cannot use its LND: see the proxy's log output".to_owned();
+                let reason = PROXY_REFUSES.to_owned();
                 return Err(LndError::Unreachable { endpoint: self.endpoint.clone(), reason });
             }
             Some(kind) => {

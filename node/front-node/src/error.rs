@@ -143,6 +143,28 @@ pub enum Refusal {
     },
 }
 
+/// The part of a front node that is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Outage {
+    /// The endpoint, which is a proxy or the node itself, accepts no connection.
+    Endpoint,
+    /// The endpoint responds, but the node is locked or starting, or its proxy cannot use it.
+    Node,
+}
+
+/// The reason for a proxy that marks its responses with [`REFUSED`](crate::REFUSED).
+pub(crate) const PROXY_REFUSES: &str =
+    "the proxy at this address cannot use its LND: see the proxy's log output";
+
+/// The prefixes of the errors with which a running proxy says that it lacks its node. Released proxies send them.
+const PROXY_LACKS_NODE: [&str; 4] = [
+    "the proxy cannot reach its Lightning node",
+    "the proxy's connection to LND failed",
+    "the proxy's interceptor stream to LND ended",
+    "cannot reach Core Lightning's plugin",
+];
+
 /// LND's error for a second client of the interceptor stream.
 const SLOT_TAKEN: &str = "interceptor already exists";
 
@@ -205,6 +227,20 @@ impl LndError {
             return Self::NotActive { endpoint: endpoint.to_owned(), state: "not serving RPCs" };
         }
         Self::Rpc { call, code: status.code(), message: message.to_owned() }
+    }
+
+    /// Returns what is down, if the error shows it. A timeout does not, because a proxy waits for its node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outage(&self) -> Option<Outage> {
+        match self {
+            Self::Unreachable { reason, .. } if reason != PROXY_REFUSES => Some(Outage::Endpoint),
+            Self::Unreachable { .. } | Self::NotActive { .. } => Some(Outage::Node),
+            Self::Rpc { message, .. } => {
+                PROXY_LACKS_NODE.iter().any(|prefix| message.starts_with(*prefix)).then_some(Outage::Node)
+            }
+            Self::Refused(_) | Self::Deadline { .. } | Self::Replaced => None,
+        }
     }
 
     /// Returns whether another client holds the interceptor slot.
@@ -285,6 +321,24 @@ mod tests {
             matches!(error, LndError::Rpc { .. }),
             "a file error in LND is not a macaroon error: {error:?}"
         );
+    }
+
+    #[test]
+    fn an_error_tells_an_unreachable_endpoint_from_a_node_that_is_down_behind_it() {
+        let failed = |text: &str| LndError::from_status("GetState", "a:1", &Status::unavailable(text));
+        let unreachable =
+            |reason: &str| LndError::Unreachable { endpoint: "a:1".into(), reason: reason.into() };
+        for (error, outage) in [
+            (unreachable("connection refused"), Some(Outage::Endpoint)),
+            (unreachable(PROXY_REFUSES), Some(Outage::Node)),
+            (failed("the proxy cannot reach its Lightning node: cannot reach b:2"), Some(Outage::Node)),
+            (failed("wallet locked, unlock it to enable full RPC access"), Some(Outage::Node)),
+            (failed("transport error"), None),
+            (failed("permission denied"), None),
+            (LndError::Deadline { call: "GetState", deadline_ms: 1 }, None),
+        ] {
+            assert_eq!(error.outage(), outage, "{error}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! * [`permissions`] lists the calls that each LND macaroon must permit.
 //! * [`Dialer`] finds the active endpoint (LND has its own leader election) and runs the preflight checks in [`gate`].
 //! * [`VerifiedNodes`] caches the results of those checks, so that a reconnect does not wait for `GetInfo`.
+//! * `tested_versions` lists the releases of LND and Core Lightning that the tests use.
 //! * [`LocalLnd`] is the proxy's dialer. It has one endpoint and accepts any node identity.
 //! * [`NodeKind`] tells an LND from a Core Lightning node, whose proxy serves the same calls.
 //!   [`BackendProperties`] states how they differ.
@@ -41,6 +42,7 @@ mod new_htlcs;
 pub mod permissions;
 mod replay_guard;
 pub mod stream;
+mod tested_versions;
 mod tls;
 mod tls_net;
 mod verified_nodes;
@@ -55,7 +57,8 @@ pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;
 pub use endpoints::{Dialer, EndpointConnection};
 pub use error::{
-    LndError, NO_RECORDS, RENEW_JOIN_FILE, Refusal, are_macaroons_disabled, is_macaroon_missing, is_no_route,
+    LndError, NO_RECORDS, Outage, RENEW_JOIN_FILE, Refusal, are_macaroons_disabled, is_macaroon_missing,
+    is_no_route,
 };
 pub use gate::NodeVersion;
 pub use generation::{Generation, GenerationSource, LOG_INDEX};
@@ -66,6 +69,7 @@ pub use logged_errors::LoggedErrors;
 pub use net::{LndListener, LndNet};
 pub use new_htlcs::{ChannelSnapshot, Commitment, NewHtlcTracker};
 pub use replay_guard::guarded_resume;
+pub use tested_versions::untested_version;
 pub use tls::{PinnedCertificates, TlsError};
 pub use tls_net::TlsNet;
 pub use verified_nodes::VerifiedNodes;

@@ -4,6 +4,7 @@
 //! address that has the key of the same certificate is the same node, so a restarted replica can accept its payments
 //! without waiting.
 
+use super::config::FrontNodeConfig;
 use mux_machine::types::NodePubkey;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -78,6 +79,17 @@ impl VerifiedNodes {
     /// Returns whether the cache contains this entry.
     pub fn knows(&self, one: &VerifiedEndpoint) -> bool {
         self.state.entries.lock().contains(&one.0)
+    }
+
+    /// Returns whether one of the node's endpoints was a proxy when it last responded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_proxy(&self, front: &FrontNodeConfig) -> bool {
+        front.endpoints.iter().any(|endpoint| {
+            let entry =
+                |serves_others| VerifiedEndpoint::proxy(&endpoint.address, &front.node, serves_others);
+            self.knows(&entry(false)) || self.knows(&entry(true))
+        })
     }
 
     pub(crate) fn insert(&self, one: VerifiedEndpoint) {

@@ -145,7 +145,7 @@ impl RecoveryService for JournalApi {
         } else {
             Vec::new()
         };
-        Ok(Response::new(FenceStatus { log, unresolved_hashes, ..status }))
+        Ok(Response::new(self.slot.health.add_to(FenceStatus { log, unresolved_hashes, ..status })))
     }
 
     async fn append_log(

@@ -20,7 +20,8 @@
 //! * `listener_tls` loads and reloads the certificates of the listeners.
 //! * `hot_restart` hands over to a new process, and `signal_relay` keeps that process attached to the terminal. `standby`
 //!   is the process that takes over after a crash.
-//! * `telemetry` records the metrics, and `http_server` serves them and the probes.
+//! * `telemetry` records the metrics, and `http_server` serves them and the probes. `health` has the faults that the
+//!   replicas ask for.
 //!
 //! `routing` and `slot` use the types in [`muxd_lightning::htlc`]. `clients` converts them with
 //! [`muxd_front_node::adapter`].
@@ -40,6 +41,7 @@ mod event_filter;
 mod fence;
 mod firewall;
 mod handover_channel;
+mod health;
 mod held_calls;
 mod hot_restart;
 mod http_server;

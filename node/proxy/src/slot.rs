@@ -10,6 +10,7 @@ mod task;
 
 use super::channel_feed::ChannelFeed;
 use super::fence::{Caller, Fence};
+use super::health::ProxyHealth;
 use super::journal::Journals;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
@@ -100,6 +101,7 @@ pub(super) struct InterceptorSlotHandle {
     slot_status: watch::Receiver<InterceptorSlotStatus>,
     pub(super) channel_feed: ChannelFeed,
     pub(super) fence: Arc<Fence>,
+    pub(super) health: ProxyHealth,
 }
 
 /// An attached client's stream. Dropping it detaches the client.
@@ -151,9 +153,10 @@ impl InterceptorSlotHandle {
             callers: BTreeMap::new(),
             attached_replicas: 0,
         };
+        let health = task.metrics.health.clone();
         let task = Box::pin(task.run(lnd, client, input));
         muxd_common::task::spawn(async move { stop.run_until_cancelled(task).await });
-        Self { events, lnd: connection, slot_status, channel_feed, fence }
+        Self { events, lnd: connection, slot_status, channel_feed, fence, health }
     }
 
     pub(super) fn slot_status(&self) -> watch::Receiver<InterceptorSlotStatus> {

@@ -1,5 +1,6 @@
 //! Metrics of a proxy.
 
+use super::health::{GRACE, ProxyHealth};
 use super::routing::{ClientRole, HtlcRouter};
 use metrics::{counter, gauge, histogram};
 use muxd_lightning::htlc::HtlcAction;
@@ -17,6 +18,7 @@ pub(super) struct ProxyMetrics {
     updated_at: Option<Duration>,
     /// The time since which the proxy has not held the interceptor slot.
     empty_since: Option<Instant>,
+    pub(super) health: ProxyHealth,
 }
 
 impl ProxyMetrics {
@@ -26,7 +28,12 @@ impl ProxyMetrics {
         for action in ["settle", "fail", "resume"] {
             counter!("mux_proxy_answers_total", "action" => action).increment(0);
         }
-        Self { interceptors, updated_at: None, empty_since: Some(Instant::now()) }
+        Self {
+            interceptors,
+            updated_at: None,
+            empty_since: Some(Instant::now()),
+            health: ProxyHealth::default(),
+        }
     }
 
     /// Records whether the proxy holds the interceptor slot.
@@ -54,7 +61,7 @@ impl ProxyMetrics {
         counter!("mux_proxy_answers_total", "action" => action).increment(1);
     }
 
-    /// Updates the gauges for connected clients and for the HTLCs that wait for them.
+    /// Updates the gauges for connected clients and for the HTLCs that wait for them, and the proxy's health.
     pub(super) fn update_gauges(&mut self, router: &HtlcRouter, now: Duration) {
         if self.updated_at.is_some_and(|at| now.saturating_sub(at) < INTERVAL) {
             return;
@@ -62,12 +69,18 @@ impl ProxyMetrics {
         self.updated_at = Some(now);
         let others = self.interceptors.iter().enumerate();
         let others = others.map(|(place, name)| (ClientRole::Interceptor(place), name.as_str()));
+        let mut absent = Vec::new();
         for (role, name) in others.chain([(ClientRole::Exclusive, CLUSTER)]) {
             let (htlcs, oldest) = router.waiting_for(role);
             let age = oldest.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-            gauge!("mux_proxy_clients", "client" => name.to_owned()).set(router.clients_as(role) as f64);
+            let clients = router.clients_as(role);
+            if matches!(role, ClientRole::Interceptor(_)) && clients == 0 && age >= GRACE {
+                absent.push(name.to_owned());
+            }
+            gauge!("mux_proxy_clients", "client" => name.to_owned()).set(clients as f64);
             gauge!("mux_proxy_htlcs", "client" => name.to_owned()).set(htlcs as f64);
             gauge!("mux_proxy_oldest_htlc_seconds", "client" => name.to_owned()).set(age.as_secs_f64());
         }
+        self.health.observe(self.empty_since.is_none(), absent, now);
     }
 }

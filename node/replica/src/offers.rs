@@ -130,6 +130,12 @@ impl OfferMessenger {
         self.paths.borrow().get(node).cloned()
     }
 
+    /// Returns the front nodes that the active offers name, including removed ones.
+    #[doc(hidden)]
+    pub fn named_nodes(&self) -> Vec<NodePubkey> {
+        self.demand.lock().nodes().into_iter().collect()
+    }
+
     /// Counts the active offers by their working paths.
     pub fn health(&self) -> OfferHealth {
         let (members, paths) = (self.front_nodes(), self.paths.borrow().clone());

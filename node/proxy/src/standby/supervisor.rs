@@ -44,6 +44,7 @@ pub async fn supervise(proxy: &Proxy, mode: StandbyMode, is_orphan: bool) {
         StandbyGauges { ready: gauge!("mux_proxy_standbys"), probing: gauge!("mux_proxy_probing_standbys") };
     gauges.ready.set(0.0);
     gauges.probing.set(0.0);
+    proxy.slot().health.count_standbys(0);
     let name = socket_name(proxy.addresses().first().copied().unwrap_or_else(|| proxy.http()));
     let listener = listen(&name).await;
     tokio::select! {
@@ -106,14 +107,17 @@ async fn track(
     if stream.write_u8(greeting).await.is_err() {
         return false;
     }
-    let (mut ready, mut probing) = (0.0, 0.0);
+    let (mut ready, mut probing) = (0.0_f64, 0.0);
     let count =
         |gauge: &Gauge, counted: &mut f64, new: f64| gauge.increment(new - std::mem::replace(counted, new));
     while let Ok(received) = stream.read_u8().await {
         match received {
             message::STEP_DOWN if is_orphan => return true,
-            message::WARM => count(&gauges.ready, &mut ready, 1.0),
-            message::COLD => count(&gauges.ready, &mut ready, 0.0),
+            message::WARM | message::COLD => {
+                let warm = i32::from(received == message::WARM);
+                slot.health.count_standbys(warm - i32::from(ready > 0.0));
+                count(&gauges.ready, &mut ready, f64::from(warm));
+            }
             message::PROBE => {
                 slot.clone().probe().await;
                 // The next read notices a closed socket.
@@ -123,6 +127,7 @@ async fn track(
             _ => {}
         }
     }
+    slot.health.count_standbys(-i32::from(ready > 0.0));
     gauges.ready.decrement(ready);
     gauges.probing.decrement(probing);
     false

@@ -439,7 +439,7 @@ impl Supervisor {
 
     /// Clears errors and backoff after a new connection or macaroon, and checks the macaroon's permissions.
     fn admitted(&mut self) {
-        self.parts.status.write().last_error = None;
+        self.clear_error();
         self.logged_errors.forget();
         let (alias, connection) = (&self.parts.front.alias, &self.parts.connection);
         let force_close = self.parts.config.rescue.force_close;
@@ -459,6 +459,11 @@ impl Supervisor {
         self.backoff.reset();
         self.has_old_macaroon = self.stream.is_some();
         self.reaches(true);
+    }
+
+    fn clear_error(&self) {
+        self.parts.status.write().last_error = None;
+        self.parts.connection.note_change();
     }
 
     fn lost(&mut self, error: &LndError) {
@@ -487,6 +492,7 @@ impl Supervisor {
         self.reaches(false);
         self.metrics.room(InboundLiquidity::default());
         self.close_stream();
+        self.parts.connection.note_error(error);
     }
 
     fn set_tip(&mut self, tip: Option<ChainTip>) {

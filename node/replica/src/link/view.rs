@@ -6,7 +6,7 @@ use super::reach::{ChannelList, ListedChannel, Reach};
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::types::NodePubkey;
 use muxd_common::task;
-use muxd_front_node::{FrontNodeConfig, LndClient, NodeKind};
+use muxd_front_node::{FrontNodeConfig, LndClient, LndError, NodeKind, Outage};
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 /// The time without a response to `GetInfo` after which the chain backend counts as stalled. The call waits for that
 /// backend, and is repeated every five seconds.
 const CHAIN_STALLED_AFTER: Duration = Duration::from_secs(9);
+
+/// The time in which a link recovers from a join, a link move or a reload of the proxy.
+const CHANGING_FOR: Duration = Duration::from_secs(5);
 
 /// The feature bits of `option_route_blinding` in BOLT 9.
 const ROUTE_BLINDING: [u32; 2] = [24, 25];
@@ -39,6 +42,14 @@ pub struct FrontNodeView {
     pub fence: FenceView,
     /// Whether the node is known to fail every blinded HTLC.
     pub refuses_blinded: bool,
+    /// The `version` of the node's last `GetInfo` response. Empty before the first.
+    pub version: String,
+    /// Whether the last attempt to connect or to open the stream failed.
+    pub is_failing: bool,
+    /// What that error shows to be down.
+    pub outage: Option<Outage>,
+    /// Whether the link started, connected, began to fail, or acquired or released the stream in the last seconds.
+    pub is_changing: bool,
     pub(crate) channels: Arc<[ListedChannel]>,
     /// Whether the node is connected, but its chain backend does not respond.
     pub(crate) is_chain_stalled: bool,
@@ -70,6 +81,22 @@ pub(super) struct CurrentConnection {
     /// The results of the latest permission checks, which also stay known.
     protection: Arc<RwLock<ProtectionGaps>>,
     refuses_blinded: Arc<RwLock<bool>>,
+    version: Arc<RwLock<String>>,
+    condition: Arc<RwLock<LinkCondition>>,
+}
+
+/// Whether a link works, and since when.
+#[derive(Clone, Copy)]
+struct LinkCondition {
+    is_failing: bool,
+    outage: Option<Outage>,
+    since: Instant,
+}
+
+impl Default for LinkCondition {
+    fn default() -> Self {
+        Self { is_failing: false, outage: None, since: Instant::now() }
+    }
 }
 
 /// A connection with its background task, which ends when this is dropped.
@@ -123,7 +150,20 @@ impl CurrentConnection {
         // The proxy lists no features for Core Lightning, which always forwards blinded HTLCs.
         *self.refuses_blinded.write() =
             !info.features.is_empty() && !ROUTE_BLINDING.iter().any(|bit| info.features.contains_key(bit));
+        self.version.write().clone_from(&info.version);
         self.connection.write().iter_mut().for_each(|connection| connection.info_at = Instant::now());
+    }
+
+    /// Records that the link has connected, or has opened, acquired or released its stream.
+    pub(super) fn note_change(&self) {
+        *self.condition.write() = LinkCondition::default();
+    }
+
+    /// Records an error of the connection or the stream. Only the first of a series is a change.
+    pub(super) fn note_error(&self, error: &LndError) {
+        let mut condition = self.condition.write();
+        let since = if condition.is_failing { condition.since } else { Instant::now() };
+        *condition = LinkCondition { is_failing: true, outage: error.outage(), since };
     }
 
     pub(super) fn is_proxied(&self) -> bool {
@@ -152,6 +192,7 @@ impl CurrentConnection {
     }
 
     pub(super) fn view(&self, front: &FrontNodeConfig) -> FrontNodeView {
+        let LinkCondition { is_failing, outage, since } = *self.condition.read();
         let connection = self.connection.read();
         FrontNodeView {
             node: front.node,
@@ -162,6 +203,10 @@ impl CurrentConnection {
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
             protection: *self.protection.read(),
             refuses_blinded: *self.refuses_blinded.read(),
+            version: self.version.read().clone(),
+            is_failing,
+            outage,
+            is_changing: since.elapsed() < CHANGING_FOR,
             channels: connection
                 .as_ref()
                 .map(|one| Arc::clone(&one.lists.borrow().channels))
@@ -182,6 +227,19 @@ impl CurrentConnection {
 mod tests {
     use super::*;
     use mux_proto::lnrpc::Feature;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_of_a_series_of_errors_is_a_change() {
+        let connection = CurrentConnection::default();
+        let age = || connection.condition.read().since.elapsed();
+        for expected in [Duration::ZERO, CHANGING_FOR] {
+            tokio::time::advance(CHANGING_FOR).await;
+            connection.note_error(&LndError::Deadline { call: "GetState", deadline_ms: 1 });
+            assert_eq!(age(), expected);
+        }
+        connection.note_change();
+        assert_eq!(age(), Duration::ZERO);
+    }
 
     #[test]
     fn the_latest_features_show_whether_a_node_refuses_blinded_htlcs() {

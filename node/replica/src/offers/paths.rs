@@ -43,7 +43,9 @@ impl PathStatus {
         self.problem.is_empty()
     }
 
-    pub(super) fn is_down(&self) -> bool {
+    /// Returns whether the path has failed for longer than a restart of a replica or a proxy takes.
+    #[doc(hidden)]
+    pub fn is_down(&self) -> bool {
         self.failing_since.is_some_and(|since| since.elapsed() >= GRACE)
     }
 }

@@ -3,7 +3,9 @@
 use super::channels::is_channel_verified;
 use super::gate::GateReport;
 use super::level;
-use super::model::{FrontNode, FrontNodeMode, Htlc, HtlcSet, INTERRUPTION_MS, Invoice, InvoiceState};
+use super::model::{
+    FinalState, FrontNode, FrontNodeMode, Htlc, HtlcSet, INTERRUPTION_MS, Invoice, InvoiceState, Verdict,
+};
 use super::receiving::settle_index::{settle_mode_of, settled_at_decision};
 use super::receiving::timers::{highest_key, lowest_key};
 use super::state::State;
@@ -68,6 +70,20 @@ impl State {
     /// Returns the front nodes that are neither disabled nor removed.
     pub fn active_front_nodes(&self) -> impl Iterator<Item = &FrontNode> {
         self.front_nodes().filter(|front| self.front_node_mode(&front.node) == FrontNodeMode::Active)
+    }
+
+    /// Returns whether a front node may be down without an alarm: it is disabled, another node is enabled, and it has
+    /// none of the HTLCs for which `muxcli front-node disable --wait` waits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_in_maintenance(&self, node: &NodePubkey) -> bool {
+        let is_unaffected = |htlc: &Htlc| {
+            htlc.final_state == FinalState::Unconfirmed
+                || (htlc.on_chain && matches!(htlc.verdict, Some(Verdict::Settle)))
+        };
+        self.front_node_mode(node) == FrontNodeMode::Disabled
+            && self.active_front_nodes().next().is_some()
+            && self.unresolved_htlcs(node).all(is_unaffected)
     }
 
     /// Returns the front nodes to announce in new invoices: those that are active and have a live session and a

@@ -47,7 +47,9 @@ impl VacancyTracker {
             }
             let since = self.since.get(&front.node);
             let lasts = since.map_or(Duration::ZERO, |since| now.saturating_sub(*since));
-            let is_alarming = lasts >= ALARM_AFTER && self.alarmed.insert(front.node);
+            let is_alarming = lasts >= ALARM_AFTER
+                && !state.is_in_maintenance(&front.node)
+                && self.alarmed.insert(front.node);
             all.push(StreamVacancy { alias: front.alias.clone(), lasts, is_alarming });
         }
         all
@@ -89,5 +91,24 @@ mod tests {
         log.commit(Command::LinkDown { node, session: 1 }, None);
         assert_eq!(alarms(&log, 18), (0, false));
         assert_eq!(alarms(&log, 28), (10, true));
+    }
+
+    #[test]
+    fn a_disabled_node_raises_no_alarm_while_another_is_enabled() {
+        let log = LocalConsensus::new(1, 1);
+        log.commit(Command::raise_feature_level(), None);
+        let nodes = [2_u8, 3].map(|number| NodePubkey([number; 33]));
+        for (node, scid) in nodes.into_iter().zip(2..) {
+            let policy = FrontNodePolicy { scid, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
+            log.commit(Command::PutFrontNode { node, alias: format!("n{scid}"), policy }, None);
+        }
+        let mut vacancies = VacancyTracker::default();
+        let mut is_alarming = |seconds: u64| {
+            log.state().read(|state| vacancies.look(state, Duration::from_secs(seconds)))[0].is_alarming
+        };
+        log.commit(Command::SetFrontNodeDisabled { node: nodes[0], disabled: true }, None);
+        assert!(!is_alarming(0) && !is_alarming(60));
+        log.commit(Command::SetFrontNodeDisabled { node: nodes[1], disabled: true }, None);
+        assert!(is_alarming(61));
     }
 }

@@ -7,7 +7,7 @@ impl Supervisor {
     pub(super) fn stream_items(&mut self, items: Vec<StreamItem>) {
         for item in items {
             match item {
-                StreamItem::Attached => self.parts.status.write().last_error = None,
+                StreamItem::Attached => self.clear_error(),
                 StreamItem::Held => self.stream_held(),
                 StreamItem::Request(request) => {
                     self.metrics.intercepted();
@@ -40,7 +40,7 @@ impl Supervisor {
             front_node = %self.parts.front.alias, degraded = !self.raft.quorum, in_place_of,
             empty_ms = empty_for.map(|empty_for| empty_for.as_secs_f64() * 1e3), "acquired the interceptor stream"
         );
-        self.parts.status.write().last_error = None;
+        self.clear_error();
         self.logged_errors.forget();
         self.reaches(true);
         self.begin();
@@ -95,6 +95,7 @@ impl Supervisor {
         if is_new_error || held_for.is_some() {
             tracing::warn!(front_node = %self.parts.front.alias, %error, "interceptor stream ended");
         }
+        self.parts.connection.note_error(error);
         self.parts.status.write().last_error = Some(text);
     }
 
@@ -133,6 +134,7 @@ impl Supervisor {
         self.successor = None;
         if stream.held {
             self.empty_since = (!self.is_shared()).then(Instant::now);
+            self.parts.connection.note_change();
             self.metrics.stream_up(false, None);
             self.with_core(LinkCore::stream_closed);
         }
