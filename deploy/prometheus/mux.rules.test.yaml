@@ -245,6 +245,31 @@ tests:
               summary: "bob: HTLCs are failing or waiting because the proxy is disconnected from firewall"
               runbook_url: deploy/runbooks/MuxProxyAway.md
 
+  - name: a node in maintenance excuses one proxy, and no other node of its cluster
+    interval: 1m
+    input_series:
+      - {series: 'mux_proxy_seat_held{job="lnd",instance="lnd-0"}', values: '0x20'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxNodeInMaintenance",node="alice",cause="behind_proxy"}', values: '1x9 stale'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-1",name="MuxNodeInMaintenance",node="alice",cause="behind_proxy"}', values: '1x9 stale'}
+      # Prometheus does not scrape this node's proxy.
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxProxyAway",node="bob",what="LND"}', values: '_x5 1x3 stale'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MuxProxyAway}
+      - eval_time: 8m
+        alertname: MuxProxyAway
+        exp_alerts:
+          - exp_labels: {job: mux, node: bob, what: LND, severity: critical}
+            exp_annotations:
+              summary: "bob: HTLCs are failing or waiting because the proxy is disconnected from LND"
+              runbook_url: deploy/runbooks/MuxProxyAway.md
+      - eval_time: 13m
+        alertname: MuxProxyAway
+        exp_alerts:
+          - exp_labels: {job: lnd, instance: lnd-0, client: LND, severity: critical}
+            exp_annotations:
+              summary: "lnd-0: HTLCs are failing or waiting because the proxy is disconnected from LND"
+              runbook_url: deploy/runbooks/MuxProxyAway.md
+
   - name: standby proxies
     interval: 1m
     input_series:
@@ -386,6 +411,7 @@ tests:
       - {series: 'mux_proxy_journal_failing{instance="bob"}', values: '0x69 1 0x50'}
       - {series: 'mux_proxy_journal_volatile{instance="alice"}', values: '1x80 0x40'}
       - {series: 'mux_proxy_journal_needs_backup{instance="alice"}', values: '1x80 0x40'}
+      # Only the replicas know whether another proxy has what this copy lacks.
       - {series: 'mux_proxy_log_copy_needs_backup{instance="bob"}', values: '1x80 0x40'}
       - {series: 'mux_fenced_nodes{job="mux",instance="mux-0"}', values: '2x80 0x40'}
       - {series: 'mux_proxy_journal_gaps{instance="alice",kind="damaged"}', values: '1x80 0x40'}
@@ -414,10 +440,6 @@ tests:
           - exp_labels: {instance: alice, severity: warning}
             exp_annotations:
               summary: "alice: take a backup, because the journal will soon lack data that a restore needs"
-              runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
-          - exp_labels: {instance: bob, severity: warning}
-            exp_annotations:
-              summary: "bob: take a backup, because the journal will soon lack data that a restore needs"
               runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
       - {eval_time: 25m, alertname: MuxJournalNeedsBackup}
       - eval_time: 18m

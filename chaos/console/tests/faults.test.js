@@ -132,6 +132,27 @@ describe("the Overview under each of the demo's faults", () => {
     await page.unrouteAll({ behavior: "wait" });
   });
 
+  test("a proxy that is down looks different from a node that is, and each banner's words fit its colour", async () => {
+    for (const [outage, description] of [
+      ["proxy", /: Unknown, proxy down\./],
+      ["node", /: Node down\./],
+    ]) {
+      const page = await demo.page("overview");
+      await alter(page, "overview", ({ front_nodes: [first, ...others] }) => ({
+        front_nodes: [{ ...first, healthy: false, link_owner: "0", standbys: [], has_proxy: true, outage }, ...others],
+        alarms: [{ name: "MuxNoStream", critical: true, summary: "It cannot receive payments." }],
+        receiving: { state: "degraded", text: "One front node is unhealthy." },
+        sending: { state: "down", text: "No node can pay." },
+      }));
+      await picture(page, description);
+      assert.equal(await page.locator(".proxy.bad").count(), outage === "proxy" ? 1 : 0);
+      const titles = (tone) => page.locator(`.verdict.${tone} .title`).allInnerTexts();
+      assert.deepEqual(await titles("warn"), ["Receiving is degraded"]);
+      assert.deepEqual(await titles("bad"), ["Not sending payments", "Act now"]);
+      await page.unrouteAll({ behavior: "wait" });
+    }
+  });
+
   for (const [name, fault] of Object.entries(FAULTS)) {
     test(`${name}: an alarm names the fault, and the figures agree`, async (context) => {
       const page = await demo.page("overview");

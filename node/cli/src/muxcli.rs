@@ -29,6 +29,7 @@ mod finding;
 mod firewall;
 mod front_node;
 mod gaps;
+mod headline;
 mod help;
 mod hints;
 mod htlc;

@@ -154,7 +154,7 @@ async fn restores_take_the_join_file_of_a_node_that_the_recovery_file_lacks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_renews_the_macaroon_of_a_configured_node() {
     const UNPROTECTED: &str = "Hold invoices are unprotected at alice";
-    const MISSING: &str = "Replica 1 lacks the macaroon of alice";
+    const MISSING: &str = "Replica 1 may be unable to take over the link to alice";
     let mut world = start(1).await;
     let full = world.cluster.lnds[ALICE].macaroon.clone();
     let dir = world.cluster.replicas[0].dir.clone();

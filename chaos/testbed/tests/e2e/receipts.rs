@@ -298,7 +298,7 @@ async fn a_cluster_bootstrapped_again_refuses_old_journals_and_a_restore_recover
     let is_refused = || async {
         let status = world.try_cli(0, &["status"]).await.out;
         let says =
-            |alias| status.contains(&format!("journal at {alias} has invoices that this cluster lacks"));
+            |alias| status.contains(&format!("at {alias} wait, because its receipt journal has invoices"));
         (says("alice") && says("bob")).then_some(())
     };
     wait_until("the cluster refuses both nodes", is_refused).await;

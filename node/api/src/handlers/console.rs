@@ -1,7 +1,7 @@
 //! `mux.v1.ConsoleService`: what the web console needs beyond the other services.
 //!
 //! * `session` logs a browser in.
-//! * `overview` reports on the cluster, with what `replicas` collects from the other replicas.
+//! * `overview` reports on the cluster, with what `replicas` collects from the other replicas. `receiving` sums it up.
 //! * `series`, `timeline` and `export` read the invoice events, in which `event_search` finds a time.
 //! * `inspection` serves the channels' balances, and the timeline that `cluster_events` records.
 //! * `reasons` explains failures.
@@ -12,6 +12,7 @@ mod export;
 mod inspection;
 mod overview;
 mod reasons;
+mod receiving;
 mod replicas;
 mod series;
 mod session;

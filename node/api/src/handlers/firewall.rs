@@ -26,6 +26,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The state of a firewall that this replica cannot query.
 pub(super) const UNREACHABLE: &str = "unreachable";
 
+/// The warning for a proxy whose rules are older than the cluster's.
+pub(super) const OLD_RULES: &str = "the proxy has not received the latest rules yet";
+
 /// The implementation of `mux.v1.FirewallService`.
 #[derive(Clone)]
 pub(crate) struct FirewallApi(pub(crate) Arc<Context>);
@@ -174,7 +177,7 @@ pub(super) async fn proxy_status(
 fn completed(mut status: proto::FirewallStatus, revision: u64) -> proto::FirewallStatus {
     status.state = text::state_name(status.enforcing).into();
     if status.revision < revision {
-        status.warnings.push("the proxy has not received the latest rules yet".into());
+        status.warnings.push(OLD_RULES.into());
     }
     status
 }

@@ -4,6 +4,7 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::finding;
 use super::gaps;
+use super::headline;
 use super::output::{health, json, node_name, pairs, render, table};
 use anyhow::anyhow;
 use mux_proto::mux::v1::{
@@ -130,7 +131,7 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
         0 => "none".to_owned(),
         leader => format!("replica {leader}"),
     };
-    let head = pairs([
+    let mut head = vec![
         ("Cluster", format!("{} ({})", status.cluster_name, status.network)),
         ("Node", hex::encode(&status.pub_key)),
         ("Queried", format!("replica {}, version {}", status.replica_id, status.version)),
@@ -140,8 +141,9 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
         ("Log time", format_ms(status.log_time_ms)),
         ("Invoices", counts(status)),
         ("Settle", settle_mode(status).to_owned()),
-    ]);
-    let head = head + &restoration(status);
+    ];
+    head.extend(report.0.iter().flat_map(headline::rows));
+    let head = pairs(head) + &restoration(status);
     let members = table(
         &["REPLICA", "ADDRESS", "ROLE", "LAG", "VERSION"],
         status.members.iter().map(|member| member_row(member, report)),
@@ -248,6 +250,7 @@ fn node_row(node: &FrontNodeStatus, has_quorum: bool) -> Vec<String> {
 
 fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
     let invoices: BTreeMap<_, _> = status.invoices_by_state.iter().collect();
+    let overview = report.0.as_ref().ok();
     value!({
         "cluster_id": hex::encode(&status.cluster_id),
         "cluster_name": status.cluster_name,
@@ -268,6 +271,8 @@ fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
         "settings": super::settings::to_json(&status.settings.unwrap_or_default()),
         "members": status.members.iter().map(|member| member_json(member, report)).collect::<Vec<_>>(),
         "front_nodes": status.front_nodes.iter().map(|node| node_json(node, status.quorum)).collect::<Vec<_>>(),
+        "receiving": headline::to_json(overview.and_then(|overview| overview.receiving.as_ref())),
+        "sending": headline::to_json(overview.and_then(|overview| overview.sending.as_ref())),
         "disabled_guarantees": report.findings_json(|one| one.is(&GUARANTEE_OFF)),
         "alarms": report.findings_json(is_alarm),
         "unchecked": report.findings_json(|one| !is_alarm(one)),

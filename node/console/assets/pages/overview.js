@@ -1,4 +1,4 @@
-// The Overview page: whether the cluster can receive, how much, and what can still fail.
+// The Overview page: whether the cluster can receive and send, how much, and what can still fail.
 
 import { get, may, now } from "../api.js";
 import { h } from "../dom.js";
@@ -18,6 +18,14 @@ const UNKNOWN = {
   tone: "warn",
   title: "The cluster's state is unknown",
   text: "The console gets no current data. The figures below are the last that it knew.",
+};
+
+/** @type {Record<string, { tone: string, title: (activity: string) => string }>} By the state of a headline. */
+const HEADLINES = {
+  ok: { tone: "good", title: (activity) => `${activity} payments` },
+  degraded: { tone: "warn", title: (activity) => `${activity} is degraded` },
+  down: { tone: "bad", title: (activity) => `Not ${activity.toLowerCase()} payments` },
+  off: { tone: "plain", title: (activity) => `${activity} is off` },
 };
 
 /**
@@ -55,7 +63,13 @@ export function overviewPage({ signal }) {
 function summary(overview, hints, isStale) {
   // A replica before version 0.8.0 does not say what it could not check.
   const { alarms, unchecked = [] } = overview;
-  const { tone, title, text } = isStale ? UNKNOWN : verdict(overview, hints, unchecked);
+  const verdicts = isStale
+    ? [UNKNOWN]
+    : [
+        ...headline("Receiving", overview.receiving),
+        ...headline("Sending", overview.sending),
+        alarmVerdict(alarms, unchecked),
+      ];
   const healthy = overview.front_nodes.filter((node) => node.healthy);
   const { spare_replicas: spare, critical_zones: zones, quorum } = overview;
   const hasZones = overview.replicas.every((replica) => replica.zone);
@@ -65,7 +79,7 @@ function summary(overview, hints, isStale) {
   return h(
     "div.stack",
     {},
-    h(`div.verdict.${tone}`, { role: "status" }, h("p.title", {}, title), h("p", {}, text)),
+    h("div.verdicts", { role: "status" }, verdicts.map(banner)),
     h(
       "div.tiles",
       {},
@@ -85,38 +99,37 @@ function summary(overview, hints, isStale) {
   );
 }
 
+/** @param {{ tone: string, title: string, text: string }} verdict */
+function banner({ tone, title, text }) {
+  return h(`div.verdict.${tone}`, {}, h("p.title", {}, title), h("p", {}, foreign(text)));
+}
+
 /**
- * @param {Overview} overview
- * @param {Hints} hints
+ * @param {string} activity
+ * @param {Message<"Headline"> | undefined} given A replica before version 0.9.0 sends none.
+ */
+function headline(activity, given) {
+  if (!given) return [];
+  const known = HEADLINES[given.state];
+  const title = known?.title(activity) ?? `${activity} was not checked`;
+  return [{ tone: known?.tone ?? "warn", title, text: given.text }];
+}
+
+/**
+ * @param {Message<"Alarm">[]} alarms
  * @param {Message<"Alarm">[]} unchecked
  */
-function verdict(overview, hints, unchecked) {
-  const { alarms } = overview;
-  /** @param {string} text */
-  const stopped = (text) => ({ tone: "bad", title: "Not receiving payments", text });
-  if (!overview.quorum) {
-    return {
-      tone: "bad",
-      title: "This replica cannot receive payments",
-      text: "It has no quorum. Unless the other replicas form a majority without it, no payment is decided.",
-    };
-  }
-  if (!overview.front_nodes.length)
-    return stopped("There is no front node yet. Add one with `muxcli front-node join`.");
-  if (!overview.front_nodes.some((node) => node.healthy)) return stopped("No front node is both healthy and enabled.");
-  if (isLiquidityKnown(overview) && hints.receivable_msat === "0")
-    return stopped("No front node has inbound liquidity that payers can reach.");
-  if (!alarms.length && unchecked.some((one) => !one.strict_only))
+function alarmVerdict(alarms, unchecked) {
+  const text = `${plural(alarms.length, "alarm")} ${alarms.length === 1 ? "needs" : "need"} your attention.`;
+  if (alarms.some((one) => one.critical)) return { tone: "bad", title: "Act now", text };
+  if (alarms.length) return { tone: "warn", title: "Act today", text };
+  if (unchecked.some((one) => !one.strict_only))
     return {
       tone: "warn",
-      title: "Receiving payments",
+      title: "Not fully checked",
       text: "Some checks could not be made, so an alarm may be missing.",
     };
-  const tone = alarms.some((one) => one.critical) ? "bad" : alarms.length ? "warn" : "good";
-  const text = alarms.length
-    ? `${plural(alarms.length, "alarm")} ${alarms.length === 1 ? "needs" : "need"} your attention.`
-    : "No alarm is active.";
-  return { tone, title: "Receiving payments", text };
+  return { tone: "good", title: "Nothing to do", text: "No alarm is active." };
 }
 
 /** @param {Overview} overview */

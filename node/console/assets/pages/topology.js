@@ -51,11 +51,12 @@ export function topology(overview) {
     ),
     nodes.map((node, at) => {
       const x = (at + 0.5) * nodeColumn;
+      const isDown = node.outage === "proxy";
       const proxy = h(
-        "g.proxy",
+        isDown && !node.in_maintenance ? "g.proxy.bad" : "g.proxy",
         {},
-        h("rect", { x: x - 30, y: PROXY_Y, width: 60, height: PROXY_HEIGHT, rx: 12 }),
-        h("text", { x, y: PROXY_Y + 16 }, "proxy"),
+        h("rect", { x: x - 42, y: PROXY_Y, width: 84, height: PROXY_HEIGHT, rx: 12 }),
+        h("text", { x, y: PROXY_Y + 16 }, isDown ? "proxy down" : "proxy"),
       );
       const { tone, text } = nodeState(node, overview.quorum);
       return [
@@ -91,7 +92,12 @@ export function replicaState(replica) {
  * @returns {{ tone: import("../parts.js").Tone, text: string }}
  */
 export function nodeState(node, hasQuorum) {
-  if (node.link_owner === "0") return { tone: "bad", text: "No link" };
+  if (node.link_owner === "0") {
+    if (node.in_maintenance) return { tone: "plain", text: "Maintenance" };
+    // Nothing is known of a node whose proxy is down.
+    if (node.outage === "proxy") return { tone: "warn", text: "Unknown" };
+    return { tone: "bad", text: node.outage === "node" ? "Node down" : "No link" };
+  }
   if (node.disabled) return { tone: "plain", text: "Disabled" };
   // A node's health comes from the replicated state, but its link is observed directly.
   if (!hasQuorum) return { tone: "plain", text: "Connected" };
@@ -151,7 +157,8 @@ function description(replicas, nodes, hasQuorum) {
   const ofNodes = nodes.map((one) => {
     const link =
       one.link_owner === "0" ? "" : `, linked to replica ${one.link_owner}${one.has_proxy ? " through a proxy" : ""}`;
-    return `${one.alias}: ${nodeState(one, hasQuorum).text}${link}.`;
+    const proxy = one.outage === "proxy" ? ", proxy down" : "";
+    return `${one.alias}: ${nodeState(one, hasQuorum).text}${link}${proxy}.`;
   });
   return [...ofReplicas, ...ofNodes].join(" ");
 }

@@ -4,7 +4,6 @@ use super::{Shop, call};
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_testbed::cluster::until;
 use mux_testbed::offer_wallet::PreparedRequest;
-use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_offer_stays_payable_during_outages_of_each_replica_a_proxy_and_a_front_node() {
@@ -75,29 +74,14 @@ impl Shop {
         .unwrap();
     }
 
-    /// Waits until `muxcli doctor` has tested the front nodes for offers, and reports these failures.
-    async fn wait_for_doctor(&self, expected: &[&str]) {
-        wait_until(&format!("the doctor's findings about offer paths are {expected:?}"), || async {
-            let out = Box::pin(self.world.try_cli(0, &["doctor", "--json"])).await.out;
-            let report: Value = serde_json::from_str(&out).ok()?;
-            let failed =
-                report["findings"].as_array()?.iter().filter(|one| one["name"] == "MuxOfferPathFails");
-            let summaries: Vec<_> = failed.filter_map(|one| one["summary"].as_str()).collect();
-            (summaries == expected && !out.contains("not tested for BOLT 12")).then_some(())
-        })
-        .await;
-    }
-
     async fn lose_front_node(&mut self) {
         self.world.step("an alarm fires while a front node is down, and the offer is still paid");
         self.wait_for_alarms(&[]).await;
         self.world.cluster.lnds[BOB].process.kill().await.unwrap();
         self.wait_for_alarms(&["MuxOfferSinglePath"]).await;
-        self.wait_for_doctor(&["bob cannot carry requests for BOLT 12 offers."]).await;
         self.buy().await;
         self.world.cluster.restart_lnd(BOB).await.unwrap();
         self.wait_for_alarms(&[]).await;
-        self.wait_for_doctor(&[]).await;
     }
 
     pub(super) async fn remove_front_nodes(&self) {

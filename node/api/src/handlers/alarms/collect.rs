@@ -53,6 +53,7 @@ pub(in crate::handlers) fn add_own_findings(context: &Context, report: &mut Rela
     (report.alarms, report.unchecked) = Finding::encode(&all);
     (report.disk_free_bytes, report.disk_size_bytes) = disks::free_and_size(&facts.now).unzip();
     (report.offers_without_path, report.offers_with_one_path) = offers::own_counts(context).unzip();
+    report.failing_offer_paths = offers::own_failing_paths(context);
 }
 
 /// Adds the disks, the last backup and the findings of the whole cluster, and returns those findings. `members` is the

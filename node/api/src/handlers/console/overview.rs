@@ -1,7 +1,8 @@
 //! Combines the replicas' reports into one picture of the cluster.
 
+use super::receiving;
 use super::replicas::{RESPONSE_TIMEOUT, call_all};
-use crate::handlers::alarms::areas::nodes::NO_HOLDER;
+use crate::handlers::alarms::areas::{nodes, offers};
 use crate::handlers::alarms::{self, Finding};
 use crate::handlers::context::Context;
 use crate::handlers::firewall::{UNREACHABLE, proxy_status};
@@ -62,9 +63,11 @@ pub(in crate::handlers) async fn get_overview(context: &Context) -> (GetOverview
         replicas,
         front_nodes,
         state_time_ms: context.read_cluster(State::date_ms),
+        notes: [nodes::version_notes(&views), offers::notes(context)].concat(),
         ..Default::default()
     };
     let findings = alarms::add_findings(context, &mut overview, &reports, &leaders_view, &proxies).await;
+    overview.receiving = Some(receiving::headline(context, &overview, &findings));
     (overview, findings)
 }
 
@@ -100,24 +103,27 @@ fn front_node(
     proxy: Option<&FirewallStatus>,
     has_quorum: bool,
 ) -> FrontNodeOverview {
-    let links = || {
-        let all = reports.iter().flat_map(|(id, report)| report.links.iter().map(move |link| (*id, link)));
-        all.filter(|(_, link)| link.front_node[..] == front.node.0)
-    };
+    let links = nodes::links_to(reports, &front.node.0);
     // The state names the owner if that replica did not report its links.
     let did_not_report = |id: &ReplicaId| reports.get(id).is_none_or(|report| report.links.is_empty());
     let logged =
         front.assigned.filter(|id| has_quorum && state.is_link_live(&front.node) && did_not_report(id));
-    let owner = links().find(|(_, link)| link.holds_stream).map(|(id, _)| id).or(logged);
+    let owner = links.iter().find(|(_, link)| link.holds_stream).map(|(id, _)| *id).or(logged);
     let disabled = state.front_node_mode(&front.node) == FrontNodeMode::Disabled;
-    let healthy = owner.is_some() && state.healthy_front_nodes().any(|one| one.node == front.node);
-    let problem = match links().map(|(_, link)| &link.last_error).find(|error| !error.is_empty()) {
-        _ if healthy || (disabled && owner.is_some()) => "",
-        Some(error) if owner.is_none() => error,
-        _ if owner.is_none() => NO_HOLDER,
-        _ if front.height_flagged => "its block height differs from that of the other front nodes",
-        _ if front.tip.is_none_or(|tip| !tip.synced) => "it is not synced to the chain",
-        _ => "its link has not been confirmed recently",
+    let healthy =
+        has_quorum && owner.is_some() && state.healthy_front_nodes().any(|one| one.node == front.node);
+    let has_proxy = links.iter().any(|(_, link)| link.has_proxy);
+    let outage = if owner.is_none() { nodes::outage(&links, has_proxy) } else { "" };
+    let in_maintenance = state.is_in_maintenance(&front.node);
+    let problem = match owner {
+        _ if healthy || in_maintenance => "",
+        None => nodes::outage_cause(outage, has_proxy)
+            .or_else(|| nodes::link_error(&links))
+            .unwrap_or(nodes::NO_HOLDER),
+        Some(_) if disabled || !has_quorum => "",
+        Some(_) if front.height_flagged => "its block height differs from that of the other front nodes",
+        Some(_) if front.tip.is_none_or(|tip| !tip.synced) => "it is not synced to the chain",
+        Some(_) => "its link has not been confirmed recently",
     };
     let view = views.iter().find(|view| view.node == front.node);
     FrontNodeOverview {
@@ -127,8 +133,10 @@ fn front_node(
         healthy,
         disabled,
         link_owner: owner.unwrap_or(0),
-        standbys: links().filter(|(_, link)| link.is_standby).map(|(id, _)| id).collect(),
-        has_proxy: links().any(|(_, link)| link.has_proxy),
+        standbys: links.iter().filter(|(_, link)| link.is_standby).map(|(id, _)| *id).collect(),
+        has_proxy,
+        outage: outage.to_owned(),
+        in_maintenance,
         kind: view.and_then(|view| view.kind).map(|kind| kind.label().to_owned()).unwrap_or_default(),
         problem: problem.to_owned(),
         block_height: front.tip.map_or(0, |tip| tip.height),

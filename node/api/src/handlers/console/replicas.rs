@@ -14,6 +14,7 @@ use mux_proto::mux::raft::v1::{LinkReport, RelayResponse, ReportRequest, Setting
 use mux_proto::mux::v1::{DrainRequest, DrainResponse};
 use mux_raft::consensus::RelayHandler;
 use mux_raft::types::ReplicaId;
+use muxd_front_node::Outage;
 use muxd_replica::definition::Fingerprints;
 use muxd_replica::link::{LinkPhase, Links};
 use muxd_replica::webhook::LatestFailures;
@@ -137,17 +138,24 @@ impl RelayHandler for Context {
 
 fn link_reports(context: &Context) -> Vec<LinkReport> {
     let views = context.running_links.get().map(Links::views).unwrap_or_default();
-    let has_proxy = |node| {
-        views
-            .iter()
-            .any(|view| view.node == node && view.client.as_ref().is_some_and(|client| client.is_shared()))
-    };
-    let reports = (context.links)().into_iter().map(|link| LinkReport {
-        front_node: bytes(&link.node.0),
-        holds_stream: matches!(link.phase, LinkPhase::Joining | LinkPhase::Up | LinkPhase::Degraded),
-        is_standby: link.phase == LinkPhase::Standby,
-        has_proxy: has_proxy(link.node),
-        last_error: link.last_error.unwrap_or_default(),
+    let fronts = context.running_links.get().map(Links::front_nodes).unwrap_or_default();
+    let reports = (context.links)().into_iter().map(|link| {
+        let view = views.iter().find(|view| view.node == link.node);
+        let outage = view.and_then(|view| view.outage);
+        let has_proxy = match view.and_then(|view| view.client.as_ref()) {
+            Some(client) => client.is_shared(),
+            None => fronts.iter().any(|front| front.node == link.node && context.wiring.met.has_proxy(front)),
+        };
+        LinkReport {
+            front_node: bytes(&link.node.0),
+            holds_stream: matches!(link.phase, LinkPhase::Joining | LinkPhase::Up | LinkPhase::Degraded),
+            is_standby: link.phase == LinkPhase::Standby,
+            has_proxy,
+            last_error: link.last_error.unwrap_or_default(),
+            is_unreachable: outage == Some(Outage::Endpoint),
+            is_node_down: outage == Some(Outage::Node),
+            is_changing: view.is_some_and(|view| view.is_changing),
+        }
     });
     reports.collect()
 }

@@ -2,11 +2,11 @@
 
 use crate::muxcli::failure::Failure;
 use crate::muxcli::finding;
-use crate::muxcli::output::table;
-use mux_proto::mux::v1::{CheckOfferPathsResponse, GetOverviewResponse};
-use muxd_api::handlers::alarms::areas::offers::OFFER_PATH_FAILS;
+use crate::muxcli::headline;
+use crate::muxcli::output::{pairs, table};
+use mux_proto::mux::v1::GetOverviewResponse;
 use muxd_api::handlers::alarms::areas::replicas::{API_REFUSES, API_UNREACHABLE, NO_QUORUM};
-use muxd_api::handlers::alarms::{Area, Finding, Label, Severity};
+use muxd_api::handlers::alarms::{Area, Finding, Severity};
 use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json};
@@ -21,8 +21,6 @@ pub(super) struct Report {
     overview: GetOverviewResponse,
     /// The most serious comes first. One with an unknown name or area still counts for the result.
     findings: Vec<Finding>,
-    /// Remarks that change neither the result nor the exit code.
-    notes: Vec<String>,
     is_unreachable: bool,
 }
 
@@ -71,30 +69,6 @@ impl Report {
         Ok(report)
     }
 
-    /// Adds the test of the front nodes' onion messages. A problem is only a note while there are no offers.
-    pub(super) fn add_offer_paths(&mut self, checked: Result<CheckOfferPathsResponse, Failure>) {
-        let checked = checked.unwrap_or_else(|why| {
-            // The overview's alarms already cover the paths of active offers.
-            self.notes.push(format!("The front nodes were not tested for BOLT 12 offers: {why}"));
-            CheckOfferPathsResponse::default()
-        });
-        for path in checked.paths {
-            let summary = format!("{} cannot carry requests for BOLT 12 offers", path.alias);
-            match (path.problem.as_str(), checked.active_offers) {
-                ("", _) => {}
-                (problem, 0) => self.notes.push(format!("{summary}: {problem}")),
-                (problem, _) => {
-                    let finding = OFFER_PATH_FAILS.raise(format!("{summary}."));
-                    self.findings.push(finding.about(Label::Node, &path.alias).detail(problem));
-                }
-            }
-            self.notes.extend(
-                path.warnings.iter().map(|why| format!("BOLT 12 offers through {}: {why}", path.alias)),
-            );
-        }
-        self.findings.sort_by_key(|one| one.severity);
-    }
-
     fn areas(&self) -> Vec<(&'static str, &'static str)> {
         let without_finding = (self.overview.checked_at_ms == 0).then_some(Severity::Unchecked);
         let result = |area: &Area| {
@@ -128,9 +102,11 @@ impl Report {
 
     pub(super) fn to_text(&self) -> String {
         let rows = self.areas().into_iter().map(|(area, result)| vec![area.to_owned(), result.to_owned()]);
-        let mut text = table(&["CHECK", "RESULT"], rows);
+        let headlines = headline::rows(&self.overview);
+        let mut text = if headlines.is_empty() { String::new() } else { pairs(headlines) + "\n" };
+        text.push_str(&table(&["CHECK", "RESULT"], rows));
         text.extend(self.findings.iter().map(finding::to_text));
-        text.extend(self.notes.iter().map(|note| format!("\nNOTE {}\n", shown::line(note))));
+        text.extend(self.overview.notes.iter().map(|note| format!("\nNOTE {}\n", shown::line(note))));
         let backup = match self.overview.last_backup_ms {
             None => "unknown".to_owned(),
             Some(0) => "none recorded; take one with `muxcli backup save FILE`".to_owned(),
@@ -155,7 +131,9 @@ impl Report {
             "result": label(self.findings.first().map(|one| one.severity)),
             "checks": Value::from_iter(self.areas()),
             "findings": self.findings.iter().map(finding::to_json).collect::<Vec<_>>(),
-            "notes": self.notes,
+            "receiving": headline::to_json(self.overview.receiving.as_ref()),
+            "sending": headline::to_json(self.overview.sending.as_ref()),
+            "notes": self.overview.notes,
             "last_backup_ms": self.overview.last_backup_ms,
             "disks": disks.collect::<Vec<_>>(),
         })
@@ -165,7 +143,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_proto::mux::v1::{Alarm, OfferPath};
+    use mux_proto::mux::v1::{Alarm, Headline};
 
     fn healthy() -> GetOverviewResponse {
         GetOverviewResponse { quorum: true, checked_at_ms: 1, ..Default::default() }
@@ -176,15 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_onion_messages_is_a_warning_only_while_there_are_offers() {
-        for (active_offers, result) in [(0, "ok"), (1, "warning")] {
-            let paths = vec![OfferPath { problem: "upgrade LND".into(), ..OfferPath::default() }];
-            let mut report = Report::of(&[], vec![Ok(healthy())]).unwrap();
-            report.add_offer_paths(Ok(CheckOfferPathsResponse { paths, active_offers }));
-            assert_eq!(report.to_json()["checks"]["nodes"], result);
-            assert_eq!(report.outcome(true).is_ok(), active_offers == 0);
-            assert!(report.to_text().contains("upgrade LND"));
-        }
+    fn headlines_and_notes_are_shown_and_a_note_changes_no_result() {
+        let receiving = Some(Headline { state: "ok".into(), text: "Payments can arrive.".into() });
+        let overview = GetOverviewResponse { receiving, notes: vec!["untested".into()], ..healthy() };
+        let report = Report::of(&[], vec![Ok(overview)]).unwrap();
+        let (text, json) = (report.to_text(), report.to_json());
+        assert!(text.starts_with("Receiving  ok: Payments can arrive.\n\nCHECK"), "{text}");
+        assert!(text.contains("\nNOTE untested\n") && report.outcome(true).is_ok(), "{text}");
+        assert!(json["receiving"]["state"] == "ok" && json["sending"].is_null(), "{json}");
     }
 
     #[test]

@@ -18,7 +18,7 @@ fn of_macaroons(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
     let id = facts.id;
     let raise = |(alias, why): (String, String)| {
         let summary = format!(
-            "Replica {id} lacks the macaroon of {alias}, and may be unable to take over its link or to pay."
+            "Replica {id} may be unable to take over the link to {alias} or to pay, because it lacks the node's macaroon."
         );
         let remedy =
             "Start the other replicas, or run `muxcli front-node join` with the node's join file again.";

@@ -13,7 +13,7 @@ pub(in crate::handlers) const AFTER_BOOTSTRAP_MS: LogTimeMs = 2;
 
 entries! {
     // A nearly full disk fails only some writes, so the query ignores short recoveries.
-    JOURNAL_FAILING = Entry::warning("MuxJournalFailing", &[Area::Journals], "Check the proxy's disk and log output, and then take a backup.")
+    JOURNAL_FAILING = Entry::warning("MuxJournalFailing", &[Area::Journals], "Correct the error in the detail line, and then take a backup.")
         .needs(&[Need::Proxy])
         .alert(2 * MINUTE, &[Label::Node], "{proxy}: the proxy cannot write its receipt journal")
         .outside_query("", "max_over_time(mux_proxy_journal_failing[1m]) == 1");
@@ -23,10 +23,11 @@ entries! {
         .alert(10 * MINUTE, &[Label::Node], "{proxy}: the receipt journal is not on persistent storage")
         .outside_query("", "mux_proxy_journal_volatile == 1");
 
+    // Only the check judges the copy of the Raft log, because a proxy cannot see that another copy has what its own lacks.
     JOURNAL_NEEDS_BACKUP = Entry::warning("MuxJournalNeedsBackup", &[Area::Journals], TAKE_BACKUP)
         .needs(&[Need::Proxy])
         .alert(MINUTE, &[Label::Node], "{proxy}: take a backup, because the journal will soon lack data that a restore needs")
-        .outside_query("", "mux_proxy_journal_needs_backup == 1 or mux_proxy_log_copy_needs_backup == 1");
+        .outside_query("", "mux_proxy_journal_needs_backup == 1");
 
     // slot_not_held matters only if the replicas can bypass the proxy, which only the check knows.
     JOURNAL_GAP = Entry::warning("MuxJournalGap", &[Area::Journals], TAKE_BACKUP)
@@ -64,7 +65,13 @@ fn of_links(context: &Context) -> Vec<Finding> {
     for view in links.views() {
         let journal = of_journal(&view.alias, &view.journal, can_bypass(view.node));
         let all = of_fence(&view.alias, &view.fence).into_iter().chain(journal);
-        found.extend(all.map(|finding| finding.about(Label::Node, &view.alias)));
+        // A proxy refuses the journal's calls during a reload, and while it lacks its node. The link reports that.
+        let is_excused =
+            matches!(view.journal, JournalView::Failing(_)) && (view.is_changing || view.is_failing);
+        for finding in all {
+            let is_expected = is_excused && finding.is(&JOURNAL_FAILING);
+            found.push(finding.about(Label::Node, &view.alias).expected(is_expected));
+        }
     }
     found
 }
@@ -72,11 +79,11 @@ fn of_links(context: &Context) -> Vec<Finding> {
 fn unchecked(node: &ProbedNode) -> Option<Finding> {
     let alias = &node.alias;
     let finding = match (&node.proxy, &node.journal) {
-        (ProxyProbe::Responded { .. }, JournalView::Absent) => {
-            JOURNAL_ABSENT.raise(format!("The proxy of {alias} has no receipt journal to check."))
-        }
-        (ProxyProbe::Responded { .. }, JournalView::Unknown) => JOURNAL_UNCHECKED
-            .raise(format!("The proxy of {alias} has not reported on its receipt journal yet.")),
+        (ProxyProbe::Responded { .. }, JournalView::Absent) => JOURNAL_ABSENT
+            .raise(format!("The receipts at {alias} were not checked, because its proxy keeps no journal.")),
+        (ProxyProbe::Responded { .. }, JournalView::Unknown) => JOURNAL_UNCHECKED.raise(format!(
+            "The receipt journal at {alias} was not checked, because its proxy has not reported yet."
+        )),
         _ => return None,
     };
     Some(finding.about(Label::Node, alias))
@@ -95,22 +102,23 @@ fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
             return Some(CLUSTER_FENCED.raise(summary).remedy(remedy));
         }
         Verdict::Superseded | Verdict::Conflicting | Verdict::Unspecified => {
-            let summary = format!("This cluster is fenced: another restored cluster has taken over {alias}.");
+            let summary =
+                format!("This cluster is fenced, because a restored cluster has taken over {alias}.");
             return Some(CLUSTER_FENCED.raise(summary));
         }
     }
     let log = status.log.as_ref()?;
-    let problem = if !log.write_error.is_empty() {
-        "cannot be written"
+    let (problem, remedy) = if !log.write_error.is_empty() {
+        ("cannot be written", JOURNAL_FAILING.remedy)
     } else if log.needs_backup {
-        "has a hole, or is reaching its limit, since the last verified backup"
+        ("has a hole, or is reaching its limit, since the last verified backup", TAKE_BACKUP)
     } else {
         return None;
     };
     let summary = format!(
-        "The copy of the Raft log at {alias} {problem}, so a restore may recover only received payments."
+        "A restore may recover only received payments, because the copy of the Raft log at {alias} {problem}."
     );
-    Some(JOURNAL_NEEDS_BACKUP.raise(summary).detail(&log.write_error))
+    Some(JOURNAL_NEEDS_BACKUP.raise(summary).detail(&log.write_error).remedy(remedy))
 }
 
 fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Finding> {
@@ -124,7 +132,7 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Findi
         JournalView::Failing(why) => return vec![failing(why)],
         JournalView::OfLostCluster => {
             let summary = format!(
-                "The receipt journal at {alias} has invoices that this cluster lacks, so the node's payments wait."
+                "The payments at {alias} wait, because its receipt journal has invoices that this cluster lacks."
             );
             return vec![JOURNAL_FAILING.raise(summary).remedy(LOST_CLUSTER_REMEDY).critical(true)];
         }
@@ -136,14 +144,14 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Findi
     }
     if !status.volatile_reason.is_empty() {
         let summary = format!(
-            "The receipt journal at {alias} is not on persistent storage: {}.",
-            status.volatile_reason
+            "A restore may lack payments, because the receipt journal at {alias} is not on persistent storage."
         );
-        alarms.push(JOURNAL_VOLATILE.raise(summary));
+        alarms.push(JOURNAL_VOLATILE.raise(summary).detail(&status.volatile_reason));
     }
     if status.needs_backup {
         let summary = format!(
-            "The receipt journal at {alias} is reaching its limit with receipts that no verified backup covers."
+            "A restore will soon lack payments, because the receipt journal at {alias} is reaching its limit with receipts \
+             that no verified backup covers."
         );
         let remedy = "Take a backup with `muxcli backup save FILE`. If this repeats, back up more often or raise the journal's limits.";
         alarms.push(JOURNAL_NEEDS_BACKUP.raise(summary).remedy(remedy));
@@ -153,9 +161,10 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Findi
         status.gaps.iter().filter(|gap| gap_matters(gap, since_ms, can_bypass) && !awaits_catch_up(gap));
     let causes = Vec::from_iter(uncovered.map(gap_cause).collect::<BTreeSet<_>>()).join("; ");
     if !causes.is_empty() {
-        let summary =
-            format!("The receipt journal at {alias} has a gap that no verified backup covers: {causes}.");
-        alarms.push(JOURNAL_GAP.raise(summary));
+        let summary = format!(
+            "A restore may lack payments, because the receipt journal at {alias} has a gap that no verified backup covers."
+        );
+        alarms.push(JOURNAL_GAP.raise(summary).detail(&causes));
     }
     alarms
 }

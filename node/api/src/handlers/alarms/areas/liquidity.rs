@@ -4,13 +4,16 @@ use super::*;
 use muxd_lightning::invoice::Receivable;
 use std::cmp::Reverse;
 
+/// The value of the label `when` for a payment that would fail at present.
+pub(in crate::handlers) const NOW: &str = "now";
+
 entries! {
     // The chart replaces the old query's threshold with monitoring.minReceivableSat.
     RECEIVABLE_LOW = Entry::warning(
         "MuxReceivableLow",
         &[Area::Liquidity],
-        "Run `muxcli hints` for the cause at each front node. A new channel may not count until it is announced, after six \
-         confirmations. If inbound liquidity is lacking, open or rebalance a channel.",
+        "Open or rebalance a channel at a node for which `muxcli hints` shows too little. A new channel may not count until it \
+         is announced, after six confirmations.",
     )
     .needs(&[Need::Quorum])
     .alert(30 * MINUTE, &[Label::When], "{job}: the largest receivable payment is below the threshold {when}")
@@ -44,10 +47,13 @@ fn of_liquidity(cluster: &GetOverviewResponse, hints: usize, min_sat: u64) -> Op
     let mut amounts = healthy.map(|node| node.reachable_msat).collect::<Option<Vec<u64>>>()?;
     amounts.sort_by_key(|msat| Reverse(*msat));
     let receivable = Receivable::of(amounts.iter().copied().take(hints));
-    let cases = [(receivable.all_msat, "now"), (receivable.after_loss_msat, "after losing one front node")];
+    let cases = [(receivable.all_msat, NOW), (receivable.after_loss_msat, "after losing one front node")];
     // The first case needs one healthy node, and the second needs two.
     let (msat, when) = cases.into_iter().take(amounts.len()).find(|(msat, _)| msat / 1_000 < min_sat)?;
-    let summary = format!("The largest receivable payment is {} sat {when}.", msat / 1_000);
+    let summary = format!(
+        "The largest receivable payment is {} sat {when}, because payers can reach too little inbound liquidity.",
+        msat / 1_000
+    );
     Some(RECEIVABLE_LOW.raise(summary).about(Label::When, when))
 }
 
@@ -55,7 +61,8 @@ fn unchecked(cluster: &GetOverviewResponse) -> Vec<Finding> {
     let mut found = Vec::new();
     for node in cluster.front_nodes.iter().filter(|node| cluster.quorum && !node.disabled) {
         if !node.healthy || node.reachable_msat.is_none() {
-            let summary = format!("The amount that {} can receive is unknown.", node.alias);
+            let cause = if node.healthy { "its channels were not listed" } else { "it is unhealthy" };
+            let summary = format!("The amount that {} can receive is unknown, because {cause}.", node.alias);
             found.push(LIQUIDITY_UNCHECKED.raise(summary).about(Label::Node, &node.alias));
         }
     }
@@ -82,7 +89,7 @@ mod tests {
         assert_eq!(found(&[Some(100_000)], 3, 100), None);
         assert_eq!(found(&[Some(0), None], 3, 100), None);
         assert_eq!(found(&[Some(0)], 3, 0), None);
-        assert!(found(&[Some(5_000)], 3, 100).unwrap().ends_with("5 sat now."));
+        assert!(found(&[Some(5_000)], 3, 100).unwrap().contains(" 5 sat now,"));
         assert!(found(&[Some(5_000), Some(100_000)], 3, 100).unwrap().contains("5 sat after losing"));
         assert!(found(&[Some(100_000), Some(100_000)], 1, 100).unwrap().contains(" 0 sat after losing"));
     }

@@ -1,18 +1,28 @@
 //! The front nodes, and the replicas' links to them.
 
 use super::*;
+use mux_proto::mux::raft::v1::LinkReport;
 use mux_proto::mux::v1::FrontNodeOverview;
+use mux_raft::types::ReplicaId;
+use muxd_front_node::untested_version;
+use muxd_replica::link::FrontNodeView;
 
 /// The problem of a node whose links report no error.
 pub(in crate::handlers) const NO_HOLDER: &str = "no replica holds its interceptor stream";
+
+/// The values of `FrontNodeOverview::outage`.
+const PROXY_DOWN: &str = "proxy";
+pub(super) const NODE_DOWN: &str = "node";
+
+pub(super) const START_NODE: &str =
+    "Start the node, and unlock its wallet. If it is running, its proxy's log output gives the cause.";
 
 entries! {
     // The check needs a quorum, so the query covers a cluster without one. Only a leader reports the old query's metric.
     NO_STREAM = Entry::critical(
         "MuxNoStream",
         &[Area::Nodes],
-        "Follow the advice in the link's error. If it has none, check that the node and its proxy are running and \
-         reachable, and that its wallet is unlocked.",
+        "Follow the advice in the detail line. Without any, check that the replicas can reach the node and its proxy.",
     )
     .needs(&[Need::Quorum])
     .alert(0, &[Label::Node], "{job}: no replica holds the interceptor stream of LND {node}, so it fails every new HTLC")
@@ -27,7 +37,7 @@ entries! {
         "max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10 unless on (job, namespace, node) mux_front_node_removed == 1",
     );
 
-    FRONT_NODE_UNUSED = Entry::warning("MuxFrontNodeUnused", &[Area::Nodes], "Check this LND and its chain backend.")
+    FRONT_NODE_UNUSED = Entry::warning("MuxFrontNodeUnused", &[Area::Nodes], "Check the node and its chain backend.")
         .needs(&[Need::Quorum])
         .alert(5 * MINUTE, &[Label::Node], "{job}: the route hints of new invoices omit LND {node}")
         .old_query(
@@ -48,81 +58,188 @@ entries! {
         &[Need::Node, Need::Proxy],
         "Check that the node and its proxy are running, and that this replica can reach them.",
     );
+
+    // The query of MuxProxyAway reads this entry's series.
+    NODE_IN_MAINTENANCE = Entry::unchecked(
+        "MuxNodeInMaintenance",
+        &[],
+        &[Need::Node, Need::Proxy],
+        "When its maintenance is complete, start it, and enable it with `muxcli front-node enable`.",
+    )
+    .optional();
 }
 
 pub(super) const CHECKS: &[Check] = &[
-    Check::Cluster(|_, facts| of_streams(facts.overview)),
+    Check::Cluster(of_streams),
     Check::Cluster(|_, facts| of_links(facts)),
     Check::Cluster(|_, facts| unchecked(facts.overview, &facts.nodes)),
 ];
 
-fn of_streams(cluster: &GetOverviewResponse) -> Vec<Finding> {
+/// Returns the replicas' links to the node with this public key.
+pub(in crate::handlers) fn links_to<'a>(
+    reports: &'a Reports,
+    key: &[u8],
+) -> Vec<(ReplicaId, &'a LinkReport)> {
+    let all = reports.iter().flat_map(|(id, report)| report.links.iter().map(move |link| (*id, link)));
+    all.filter(|(_, link)| link.front_node[..] == *key).collect()
+}
+
+pub(in crate::handlers) fn link_error<'a>(links: &[(ReplicaId, &'a LinkReport)]) -> Option<&'a str> {
+    links.iter().map(|&(_, link)| link.last_error.as_str()).find(|error| !error.is_empty())
+}
+
+/// Returns whether a join, a link move or a reload of the proxy may explain what a node's links report. They notice a
+/// change at different times, so one of them is enough. A node that has just joined has no links yet.
+pub(super) fn is_changing(links: &[(ReplicaId, &LinkReport)]) -> bool {
+    links.is_empty() || links.iter().any(|(_, link)| link.is_changing)
+}
+
+/// Returns what is down at a node without a link owner. One response from a proxy shows that it runs.
+pub(in crate::handlers) fn outage(links: &[(ReplicaId, &LinkReport)], has_proxy: bool) -> &'static str {
+    let is_unreachable = !links.is_empty() && links.iter().all(|(_, link)| link.is_unreachable);
+    if is_unreachable && has_proxy {
+        PROXY_DOWN
+    } else if is_unreachable || links.iter().any(|(_, link)| link.is_node_down) {
+        NODE_DOWN
+    } else {
+        ""
+    }
+}
+
+pub(in crate::handlers) fn outage_cause(outage: &str, has_proxy: bool) -> Option<&'static str> {
+    match outage {
+        PROXY_DOWN => Some("no replica can reach its proxy"),
+        NODE_DOWN if has_proxy => Some("its proxy is running but cannot use the node"),
+        NODE_DOWN => Some("the node is unreachable, locked or starting"),
+        _ => None,
+    }
+}
+
+/// The version comes from `GetInfo`, which every link's macaroon permits, and which a proxy passes on.
+pub(in crate::handlers) fn version_notes(views: &[FrontNodeView]) -> Vec<String> {
+    let note = |view: &FrontNodeView| {
+        let (alias, version) = (&view.alias, untested_version(&view.version)?);
+        Some(format!(
+            "{alias} runs {version}. The guarantees depend on how the node replays HTLCs, and are not tested there: see \
+             docs/promises.md#backends."
+        ))
+    };
+    views.iter().filter_map(note).collect()
+}
+
+fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     // Without a quorum, the replicas release their streams on purpose.
-    if !cluster.quorum {
+    if !facts.overview.quorum {
         return Vec::new();
     }
     let mut found = Vec::new();
-    if cluster.front_nodes.iter().all(|node| node.disabled) {
+    if facts.overview.front_nodes.iter().all(|node| node.disabled) {
         let summary = "The cluster cannot create invoices, because no front node is registered and enabled.";
         found.push(NO_STREAM.raise(summary.into()).remedy("Add or enable one with `muxcli front-node`."));
     }
-    for node in &cluster.front_nodes {
-        found.extend(of_stream(node).map(|finding| finding.about(Label::Node, &node.alias)));
+    for node in &facts.overview.front_nodes {
+        // Every election interrupts the sessions, without a change of the links.
+        let is_interrupted = context.read_cluster(|state| {
+            state.interrupted_front_nodes().any(|front| node.pub_key[..] == front.node.0)
+        });
+        let finding = of_stream(node, &links_to(facts.reports, &node.pub_key), is_interrupted);
+        found.extend(finding.map(|finding| finding.about(Label::Node, &node.alias)));
     }
     found
 }
 
-fn of_stream(node: &FrontNodeOverview) -> Option<Finding> {
+fn of_stream(
+    node: &FrontNodeOverview,
+    links: &[(ReplicaId, &LinkReport)],
+    is_interrupted: bool,
+) -> Option<Finding> {
     let (alias, problem) = (&node.alias, &node.problem);
-    if node.link_owner == 0 {
-        let finding = NO_STREAM.raise(format!("{alias} cannot receive payments, because {NO_HOLDER}."));
-        Some(if problem == NO_HOLDER { finding } else { finding.detail(problem) })
-    } else if node.disabled {
+    if node.link_owner == 0 && !node.in_maintenance {
+        return Some(
+            no_stream(node).detail(link_error(links).unwrap_or_default()).expected(is_changing(links)),
+        );
+    }
+    if node.disabled {
         let summary = format!("New invoices have no route hint for {alias}, because it is disabled.");
         let remedy = "When its maintenance is complete, enable it with `muxcli front-node enable`.";
-        Some(FRONT_NODE_UNUSED.raise(summary).remedy(remedy).expected(true))
-    } else {
-        let summary = format!("New invoices have no route hint for {alias}, because {problem}.");
-        (!problem.is_empty()).then(|| FRONT_NODE_UNUSED.raise(summary))
+        return Some(FRONT_NODE_UNUSED.raise(summary).remedy(remedy).expected(true));
+    }
+    let summary = format!("New invoices have no route hint for {alias}, because {problem}.");
+    (!problem.is_empty())
+        .then(|| FRONT_NODE_UNUSED.raise(summary).expected(is_interrupted || is_changing(links)))
+}
+
+fn no_stream(node: &FrontNodeOverview) -> Finding {
+    let cause = outage_cause(&node.outage, node.has_proxy).unwrap_or(NO_HOLDER);
+    let effect = if node.disabled { "cannot settle or receive payments" } else { "cannot receive payments" };
+    let finding = NO_STREAM.raise(format!("{} {effect}, because {cause}.", node.alias));
+    match node.outage.as_str() {
+        PROXY_DOWN => finding
+            .remedy("Start `muxd proxy` on the node's machine. If it is running, repair the network to it."),
+        NODE_DOWN if node.has_proxy => finding.remedy(START_NODE),
+        NODE_DOWN => finding
+            .remedy("Start the node, and unlock its wallet. If it is running, repair the network to it."),
+        _ => finding,
     }
 }
 
 /// Reports the failing links to each node, unless the overview already shows that the node has no link at all.
 fn of_links(facts: &ClusterFacts<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    for node in &facts.nodes {
-        let registered = facts.overview.front_nodes.iter().find(|front| front.pub_key[..] == node.node.0);
+    for ProbedNode { node, alias, .. } in &facts.nodes {
+        let registered = facts.overview.front_nodes.iter().find(|front| front.pub_key[..] == node.0);
         if !facts.overview.quorum || registered.is_some_and(|front| front.link_owner == 0) {
             continue;
         }
-        for (id, report) in facts.reports {
-            let links = report.links.iter().filter(|link| link.front_node[..] == node.node.0);
-            for link in
-                links.filter(|link| !link.holds_stream && !link.is_standby && !link.last_error.is_empty())
-            {
-                let finding = LINK_DOWN.raise(format!("Replica {id} cannot use {}.", node.alias));
-                let finding = finding.about_replica(*id).about(Label::Node, &node.alias);
-                found.push(finding.detail(&link.last_error).critical(registered.is_none()));
+        let links = links_to(facts.reports, &node.0);
+        let is_expected = is_changing(&links) || registered.is_some_and(|front| front.in_maintenance);
+        for (id, link) in &links {
+            if link.holds_stream || link.is_standby || link.last_error.is_empty() {
+                continue;
             }
+            let summary = if registered.is_some() {
+                format!(
+                    "Replica {id} could not take over the link to {alias}, because it cannot use that node."
+                )
+            } else {
+                format!("{alias} receives no payments yet, because replica {id} cannot use it.")
+            };
+            let finding = LINK_DOWN.raise(summary).about_replica(*id).about(Label::Node, alias);
+            found.push(finding.detail(&link.last_error).critical(registered.is_none()).expected(is_expected));
         }
     }
     found
 }
 
 fn unchecked(cluster: &GetOverviewResponse, probed: &[ProbedNode]) -> Vec<Finding> {
+    let is_resting = |front: &FrontNodeOverview| front.in_maintenance && front.link_owner == 0;
     let mut found = Vec::new();
-    for ProbedNode { alias, proxy, .. } in probed {
-        if let ProxyProbe::Failed(why) = proxy {
-            let summary =
-                format!("The proxy, channels, permissions and journal of {alias} were not checked.");
+    for ProbedNode { node, alias, proxy, .. } in probed {
+        if let ProxyProbe::Failed(why) = proxy
+            && !cluster.front_nodes.iter().any(|front| front.pub_key[..] == node.0 && is_resting(front))
+        {
+            let summary = format!(
+                "The proxy, channels, permissions and journal of {alias} were not checked, because this replica cannot \
+                 query them."
+            );
             found.push(NODE_UNCHECKED.raise(summary).about(Label::Node, alias).detail(why));
         }
     }
     for front in &cluster.front_nodes {
-        if !probed.iter().any(|one| front.pub_key[..] == one.node.0) {
-            let summary = format!("{} was not checked, because this replica has no link to it.", front.alias);
+        let alias = &front.alias;
+        if is_resting(front) {
+            let summary = format!("{alias} was not checked, because it is down for maintenance.");
+            let finding = NODE_IN_MAINTENANCE.raise(summary).about(Label::Node, alias);
+            let may_have_running_proxy = front.has_proxy && front.outage != PROXY_DOWN;
+            found.push(if may_have_running_proxy {
+                finding.about(Label::Cause, "behind_proxy")
+            } else {
+                finding
+            });
+        } else if !probed.iter().any(|one| front.pub_key[..] == one.node.0) {
+            let summary = format!("{alias} was not checked, because this replica has no link to it.");
             let remedy = "Give this replica the node's join file or configuration, or query another replica.";
-            found.push(NODE_UNCHECKED.raise(summary).about(Label::Node, &front.alias).remedy(remedy));
+            found.push(NODE_UNCHECKED.raise(summary).about(Label::Node, alias).remedy(remedy));
         }
     }
     found
@@ -134,12 +251,52 @@ mod tests {
     use mux_raft::types::NodePubkey;
     use muxd_replica::link::JournalView;
 
+    fn failing() -> LinkReport {
+        LinkReport { last_error: "GetState failed".into(), ..Default::default() }
+    }
+
     #[test]
-    fn the_error_of_a_node_without_a_link_is_the_detail_and_the_remedy_defers_to_it() {
-        let node = FrontNodeOverview { problem: "correct the pubkey".into(), ..Default::default() };
-        let found = of_stream(&node).unwrap().alarm;
-        assert!(found.detail == "correct the pubkey" && !found.summary.contains("pubkey"), "{found:?}");
-        assert!(found.remedy.starts_with("Follow the advice"), "{found:?}");
+    fn a_node_without_a_link_names_what_is_down_and_has_the_error_as_its_detail() {
+        let unreachable = LinkReport { is_unreachable: true, ..failing() };
+        let node_down = LinkReport { is_node_down: true, ..failing() };
+        for (second, has_proxy, cause, remedy) in [
+            (&unreachable, true, "no replica can reach its proxy.", "Start `muxd proxy`"),
+            (&node_down, true, "its proxy is running but cannot use the node.", "Start the node"),
+            (&unreachable, false, "the node is unreachable, locked or starting.", "Start the node"),
+            (&failing(), true, "no replica holds its interceptor stream.", "Follow the advice"),
+        ] {
+            let links = [(1, &unreachable), (2, second)];
+            let node = FrontNodeOverview {
+                has_proxy,
+                outage: outage(&links, has_proxy).into(),
+                ..Default::default()
+            };
+            let found = of_stream(&node, &links, false).unwrap().alarm;
+            assert!(found.summary.ends_with(cause) && found.remedy.starts_with(remedy), "{found:?}");
+            assert!(found.detail == "GetState failed" && !found.expected, "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_stream_is_expected_while_any_link_is_changing() {
+        let (old, new) = (failing(), LinkReport { is_changing: true, ..Default::default() });
+        assert!(
+            of_stream(&FrontNodeOverview::default(), &[(1, &old), (2, &new)], false).unwrap().alarm.expected
+        );
+    }
+
+    #[test]
+    fn a_disabled_node_that_is_down_is_a_fault_unless_it_is_in_maintenance() {
+        for in_maintenance in [false, true] {
+            let node =
+                FrontNodeOverview { disabled: true, in_maintenance, has_proxy: true, ..Default::default() };
+            let found = of_stream(&node, &[(1, &failing())], false).unwrap();
+            assert_eq!((found.is(&NO_STREAM), found.alarm.expected), (!in_maintenance, in_maintenance));
+            let cluster = GetOverviewResponse { front_nodes: vec![node], ..Default::default() };
+            let skipped = unchecked(&cluster, &[]).remove(0);
+            assert_eq!(skipped.is(&NODE_IN_MAINTENANCE), in_maintenance);
+            assert_eq!(skipped.alarm.subject.contains_key("cause"), in_maintenance);
+        }
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! The paths through which payers reach the active offers.
 
+use super::nodes::{is_changing, links_to};
 use super::*;
+use crate::handlers::view::bytes;
+use bytes::Bytes;
 use mux_proto::mux::v1::OfferPath;
 
 const FOLLOW_ADVICE: &str =
-    "Follow the advice for each front node. `muxcli offer list` shows the affected offers.";
+    "Follow the advice in the detail line. `muxcli offer list` shows the affected offers.";
 
 entries! {
     OFFER_UNREACHABLE = Entry::critical("MuxOfferUnreachable", &[Area::Nodes], FOLLOW_ADVICE)
@@ -21,10 +24,12 @@ entries! {
             and on (job, namespace, instance) mux_raft_has_quorum == 1) > 0"#,
         );
 
-    OFFER_PATH_FAILS = Entry::warning("MuxOfferPathFails", &[Area::Nodes], FOLLOW_ADVICE).source(Source::Doctor);
+    OFFER_PATH_FAILS = Entry::warning("MuxOfferPathFails", &[Area::Nodes], FOLLOW_ADVICE)
+        .needs(&[Need::Quorum])
+        .alert(30 * MINUTE, &[Label::Node], "{job}: {node} carries no requests for the active offers that name it");
 }
 
-pub(super) const CHECKS: &[Check] = &[Check::Cluster(of_cluster)];
+pub(super) const CHECKS: &[Check] = &[Check::Cluster(of_cluster), Check::Cluster(of_nodes)];
 
 /// Returns the numbers of offers without a working path and with one, if this replica can answer requests.
 pub(in crate::handlers::alarms) fn own_counts(context: &Context) -> Option<(u32, u32)> {
@@ -33,26 +38,89 @@ pub(in crate::handlers::alarms) fn own_counts(context: &Context) -> Option<(u32,
     has_quorum.then_some((health.none, health.one))
 }
 
+/// Returns the nodes of active offers whose paths are down for this replica.
+pub(in crate::handlers::alarms) fn own_failing_paths(context: &Context) -> Vec<Bytes> {
+    let Some(messenger) = context.offers.get() else { return Vec::new() };
+    let nodes = messenger.named_nodes();
+    let failing = nodes.iter().filter(|node| messenger.path(node).is_some_and(|path| path.is_down()));
+    failing.map(|node| bytes(&node.0)).collect()
+}
+
+/// Returns what keeps some payers from using the paths of the active offers.
+pub(in crate::handlers) fn notes(context: &Context) -> Vec<String> {
+    let mut notes = Vec::new();
+    for node in context.offers.get().map(|messenger| messenger.named_nodes()).unwrap_or_default() {
+        let OfferPath { alias, warnings, .. } = context.offer_path(&node);
+        notes.extend(warnings.iter().map(|why| format!("BOLT 12 offers through {alias}: {why}")));
+    }
+    notes
+}
+
+/// Returns whether the node with this public key is in maintenance, or may just have returned from it.
+fn is_excused(facts: &ClusterFacts<'_>, key: &[u8]) -> bool {
+    let front = facts.overview.front_nodes.iter().find(|front| front.pub_key[..] == *key);
+    front.is_some_and(|front| {
+        front.in_maintenance || (front.link_owner != 0 && is_changing(&links_to(facts.reports, key)))
+    })
+}
+
 /// One replica with a quorum is enough to answer, so the best view counts.
 fn of_cluster(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     let Some(own) = context.offers.get().map(|messenger| messenger.health()) else { return Vec::new() };
     let views =
         facts.reports.values().filter_map(|one| one.offers_without_path.zip(one.offers_with_one_path));
     let down: Vec<_> = own.down.iter().map(|node| context.offer_path(node)).collect();
-    of_paths(views.min().unwrap_or((own.none, own.one)), &down)
+    let is_expected = !down.is_empty() && down.iter().all(|path| is_excused(facts, &path.node));
+    of_paths(views.min().unwrap_or((own.none, own.one)), &down, is_expected)
 }
 
-fn of_paths((none, one): (u32, u32), down: &[OfferPath]) -> Vec<Finding> {
+/// An unreachable offer is a fault even during maintenance.
+fn of_paths((none, one): (u32, u32), down: &[OfferPath], is_expected: bool) -> Vec<Finding> {
+    let offers = |count: u32| if count == 1 { "1 offer".to_owned() } else { format!("{count} offers") };
+    let mut found = Vec::new();
+    if none > 0 {
+        found.push(
+            OFFER_UNREACHABLE.raise(format!("Payers cannot reach {}, because no path works.", offers(none))),
+        );
+    }
+    if one > 0 {
+        let summary =
+            format!("The loss of a front node would stop {}, because only one path works.", offers(one));
+        found.push(OFFER_SINGLE_PATH.raise(summary).expected(is_expected));
+    }
     let causes: Vec<_> = down.iter().map(|path| format!("{}: {}", path.alias, path.problem)).collect();
     let replace =
         "An offer's front nodes cannot change. Replace it with an offer that has several, and disable it.";
-    let raise = |entry: &Entry, offers: u32, what: &str| {
-        let subject = if offers == 1 { "1 offer has".to_owned() } else { format!("{offers} offers have") };
-        let finding = entry.raise(format!("{subject} {what}.")).detail(&causes.join("; "));
-        (offers > 0).then(|| if down.is_empty() { finding.remedy(replace) } else { finding })
-    };
-    let unreachable = raise(&OFFER_UNREACHABLE, none, "no working path");
-    unreachable.into_iter().chain(raise(&OFFER_SINGLE_PATH, one, "only one working path")).collect()
+    let remedy = if down.is_empty() { replace } else { FOLLOW_ADVICE };
+    found.into_iter().map(|finding| finding.detail(&causes.join("; ")).remedy(remedy)).collect()
+}
+
+/// Checks the nodes that an active offer names. One without a link has its own alarm.
+fn of_nodes(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
+    let Some(messenger) = context.offers.get().filter(|_| facts.overview.quorum) else { return Vec::new() };
+    let mut found = Vec::new();
+    for node in messenger.named_nodes() {
+        let (Some(own), path) = (messenger.path(&node), context.offer_path(&node)) else { continue };
+        let mut views = facts.reports.values().filter(|one| one.offers_without_path.is_some());
+        let is_down = own.is_down() && views.all(|one| one.failing_offer_paths.contains(&path.node));
+        // The messages pass, but the payments would not.
+        let is_useless = own.problem.is_empty() && !path.problem.is_empty();
+        let has_link = facts
+            .overview
+            .front_nodes
+            .iter()
+            .any(|front| front.pub_key == path.node && front.link_owner != 0);
+        if has_link && (is_down || is_useless) {
+            let summary = format!(
+                "Some payers get no invoice for an offer, because its path through {} fails.",
+                path.alias
+            );
+            let finding =
+                OFFER_PATH_FAILS.raise(summary).about(Label::Node, &path.alias).detail(&path.problem);
+            found.push(finding.expected(is_excused(facts, &path.node)));
+        }
+    }
+    found
 }
 
 #[cfg(test)]
@@ -60,17 +128,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offers_with_fewer_than_two_paths_raise_an_alarm_with_the_cause() {
-        assert!(of_paths((0, 0), &[]).is_empty());
+    fn offers_with_fewer_than_two_paths_raise_an_alarm_and_maintenance_excuses_only_a_single_path() {
+        assert!(of_paths((0, 0), &[], false).is_empty());
         let down = [OfferPath { alias: "bob".into(), problem: "no proxy".into(), ..Default::default() }];
-        let found = of_paths((1, 2), &down);
+        let found = of_paths((1, 2), &down, true);
         assert_eq!(
-            found.iter().map(|one| (one.alarm.name.as_str(), one.alarm.summary.as_str())).collect::<Vec<_>>(),
+            found.iter().map(|one| (one.alarm.summary.as_str(), one.alarm.expected)).collect::<Vec<_>>(),
             [
-                ("MuxOfferUnreachable", "1 offer has no working path."),
-                ("MuxOfferSinglePath", "2 offers have only one working path."),
+                ("Payers cannot reach 1 offer, because no path works.", false),
+                ("The loss of a front node would stop 2 offers, because only one path works.", true),
             ]
         );
+        assert!(found[0].is(&OFFER_UNREACHABLE) && found[1].is(&OFFER_SINGLE_PATH));
         assert_eq!(found[0].alarm.detail, "bob: no proxy");
     }
 }

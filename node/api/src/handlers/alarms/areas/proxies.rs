@@ -1,28 +1,40 @@
 //! The proxies, their firewalls, and the channels of the front nodes.
 
+use super::nodes::{NODE_DOWN, START_NODE, is_changing, link_error, links_to};
 use super::*;
+use crate::handlers::firewall::OLD_RULES;
 use crate::handlers::view::channel_id;
 use mux_proto::mux::v1::ChannelSlots;
 use muxd_common::input::shown;
+use muxd_replica::link::{FenceView, Links};
 
 entries! {
-    PROXY_AWAY = Entry::critical("MuxProxyAway", &[Area::Proxies], "Start the node or the client from which the proxy is disconnected.")
-        .source(Source::Prometheus)
-        .alert(MINUTE, &[], "{instance}: HTLCs are failing or waiting because the proxy is disconnected from {{ $labels.client }}")
-        .query(
+    // A proxy does not know that its node is disabled, and its metrics share no label with the replicas'. The query
+    // therefore excuses as many proxies as there are nodes in maintenance. The check covers each cluster's other nodes.
+    PROXY_AWAY = Entry::critical("MuxProxyAway", &[Area::Proxies], START_NODE)
+        .needs(&[Need::Proxy])
+        .alert(
+            MINUTE,
+            &[Label::Node, Label::What],
+            "{proxy}: HTLCs are failing or waiting because the proxy is disconnected from {{ or $labels.client $labels.what }}",
+        )
+        .outside_query(
+            "",
             r#"label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
+            unless on () count(mux_proxy_seat_held == 0)
+            <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy"}))
             or mux_proxy_htlcs > 0 and mux_proxy_clients == 0"#,
         );
 
-    PROXY_NO_STANDBY = Entry::warning("MuxProxyNoStandby", &[Area::Proxies], "Start the proxy's standby, and read its log output.")
-        .source(Source::Prometheus)
-        .alert(10 * MINUTE, &[], "{instance}: the proxy has no standby, so a crash would fail payments")
-        .query("mux_proxy_standbys == 0 and mux_proxy_seat_held == 1");
+    PROXY_NO_STANDBY = Entry::warning("MuxProxyNoStandby", &[Area::Proxies], "Correct the error that the standby reports in the proxy's log output.")
+        .needs(&[Need::Proxy])
+        .alert(10 * MINUTE, &[Label::Node], "{proxy}: the proxy has no standby, so a crash would fail payments")
+        .outside_query("", "mux_proxy_standbys == 0 and mux_proxy_seat_held == 1");
 
     FIREWALL_DEGRADED = Entry::warning(
         "MuxFirewallDegraded",
         &[Area::Proxies],
-        "Follow the advice in the proxy's warning, which `muxcli firewall status` also shows.",
+        "Follow the advice in the detail line.",
     )
     .needs(&[Need::Proxy])
     .alert(10 * MINUTE, &[Label::Node], "{proxy}: the firewall cannot apply its rules, or cannot keep them across a restart")
@@ -52,6 +64,8 @@ entries! {
     )
     .optional();
 
+    PROXY_UNCHECKED = Entry::unchecked("MuxProxyUnchecked", &[Area::Proxies], &[], "Upgrade the proxy to 0.9.0 or later.").optional();
+
     CHANNEL_JAMMED = Entry::warning(
         "MuxChannelJammed",
         &[Area::Channels],
@@ -64,30 +78,93 @@ entries! {
     CHANNELS_UNDER_PRESSURE = Entry::warning(
         "MuxChannelsUnderPressure",
         &[Area::Channels],
-        "Complete payments still get through. The Firewall page shows the channel and its peer.",
+        "List the parts with `muxcli htlc list --unresolved`. If they belong to real payments, open more channels or raise \
+         `--max-held-per-channel`.",
     )
     .needs(&[Need::Quorum])
     .alert(10 * MINUTE, &[Label::Node], "{job}: incomplete payments use their whole share of the HTLC slots on a channel of LND {node}")
     .query("max by (job, namespace, node) (max_over_time(mux_channels_under_pressure[2m])) > 0");
 
-    CHANNEL_UNVERIFIED = Entry::warning("MuxChannelUnverified", &[Area::Channels], "If this lasts for more than a few minutes, restart that LND.")
+    CHANNEL_UNVERIFIED = Entry::warning("MuxChannelUnverified", &[Area::Channels], "Restart that LND once, while it has no pending channel.")
         .needs(&[Need::Reports])
         .alert(15 * MINUTE, &[Label::Node], "{job}: LND {node} has a channel that cannot carry hold invoices until LND restarts")
         .old_query("max by (job, namespace, node) (mux_front_node_unverified_channels) > 0");
 }
 
 pub(super) const CHECKS: &[Check] = &[
+    Check::Cluster(|_, facts| without_node(facts)),
+    Check::Replica(|context, _| of_health(context)),
     Check::Cluster(|_, facts| facts.nodes.iter().flat_map(of_proxy).collect()),
     Check::Metric("mux_front_node_unverified_channels", Condition::Above(0.0), |node, _| {
-        let summary = format!("{node} has a channel that cannot carry hold invoices.");
+        let summary = format!(
+            "A channel of {node} cannot carry hold invoices, because LND may have restarted while it was opening."
+        );
         CHANNEL_UNVERIFIED.raise(summary).about(Label::Node, node)
     }),
     Check::Metric("mux_channels_under_pressure", Condition::Above(0.0), |node, _| {
-        let summary =
-            format!("Incomplete payments use their whole share of the HTLC slots on a channel of {node}.");
+        let summary = format!(
+            "Multi-part payments can fail on a channel of {node}, because incomplete payments use their whole share of its \
+             HTLC slots."
+        );
         CHANNELS_UNDER_PRESSURE.raise(summary).about(Label::Node, node)
     }),
 ];
+
+/// A proxy that lacks its node cannot check a macaroon, so only its errors show that.
+fn without_node(facts: &ClusterFacts<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for node in &facts.overview.front_nodes {
+        if node.has_proxy && node.outage == NODE_DOWN && !node.in_maintenance {
+            let (alias, links) = (&node.alias, links_to(facts.reports, &node.pub_key));
+            let summary =
+                format!("No HTLC passes through {alias}, because its proxy is disconnected from the node.");
+            let finding = PROXY_AWAY.raise(summary).about(Label::Node, alias).about(Label::What, "LND");
+            found.push(finding.detail(link_error(&links).unwrap_or_default()).expected(is_changing(&links)));
+        }
+    }
+    found
+}
+
+/// The texts do not name this replica, so that the overview merges the reports of all replicas.
+fn of_health(context: &Context) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for view in context.running_links.get().map(Links::views).unwrap_or_default() {
+        if view.client.as_ref().is_some_and(|client| client.is_shared()) {
+            found.extend(of_report(&view.alias, &view.fence));
+        }
+    }
+    found
+}
+
+/// Checks what a proxy reports about itself with the status of its fence.
+fn of_report(alias: &str, fence: &FenceView) -> Vec<Finding> {
+    let mut found = Vec::new();
+    match fence {
+        FenceView::Unknown => {}
+        FenceView::Absent => {
+            let summary = format!(
+                "The standby and the other interceptors at {alias} were not checked, because its proxy is too old."
+            );
+            found.push(PROXY_UNCHECKED.raise(summary));
+        }
+        FenceView::Present(status) => {
+            if status.lacks_standby {
+                let summary = format!(
+                    "A crash of the proxy at {alias} would fail payments, because it has no standby."
+                );
+                found.push(PROXY_NO_STANDBY.raise(summary));
+            }
+            for name in &status.absent_interceptors {
+                let summary = format!(
+                    "Forwards are waiting at {alias}, because the interceptor {name} is disconnected."
+                );
+                let remedy = "Start that interceptor, or remove it from proxy.toml and reload the proxy.";
+                found.push(PROXY_AWAY.raise(summary).about(Label::What, name).remedy(remedy));
+            }
+        }
+    }
+    found.into_iter().map(|finding| finding.about(Label::Node, alias)).collect()
+}
 
 fn of_proxy(node: &ProbedNode) -> Vec<Finding> {
     let (alias, mut found) = (&node.alias, Vec::new());
@@ -95,15 +172,20 @@ fn of_proxy(node: &ProbedNode) -> Vec<Finding> {
         ProxyProbe::Failed(_) => {}
         ProxyProbe::Absent => {
             let summary = format!(
-                "{alias} is connected without a proxy, so its HTLC slots and journal were not checked."
+                "The HTLC slots and the journal of {alias} were not checked, because it is connected without a proxy."
             );
             found.push(PROXY_ABSENT.raise(summary));
         }
         ProxyProbe::Responded { channels, warnings } => {
             found.extend(channels.iter().filter_map(|channel| of_channel(alias, channel)));
-            for warning in warnings {
+            if !warnings.is_empty() {
+                let summary = format!(
+                    "{alias} may lack protection that you configured, because its firewall is degraded."
+                );
+                // Every change of the rules takes a moment to reach the proxy.
+                let is_expected = warnings.iter().all(|warning| warning == OLD_RULES);
                 found.push(
-                    FIREWALL_DEGRADED.raise(format!("The firewall of {alias} is degraded.")).detail(warning),
+                    FIREWALL_DEGRADED.raise(summary).detail(&warnings.join("; ")).expected(is_expected),
                 );
             }
         }
@@ -118,10 +200,9 @@ fn of_channel(alias: &str, channel: &ChannelSlots) -> Option<Finding> {
         return None;
     }
     let mut summary = format!(
-        "A channel of {alias} is jammed: {} uses {slots} of {slots} HTLC slots, so no payment can arrive through \
-         channel {}.",
-        peer_name(&channel.alias, &channel.peer),
-        channel_id(channel.chan_id)
+        "No payment can arrive through channel {} of {alias}, because it is jammed: {} uses {slots} of {slots} HTLC slots.",
+        channel_id(channel.chan_id),
+        peer_name(&channel.alias, &channel.peer)
     );
     if let Some(holder) = channel.forwards.first().filter(|holder| !holder.peer.is_empty()) {
         let name = peer_name(&holder.alias, &holder.peer);
@@ -141,7 +222,23 @@ fn peer_name(alias: &str, key: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mux_proto::mux::proxy::v1::FenceStatus;
     use mux_proto::mux::v1::SlotHolder;
+
+    #[test]
+    fn a_proxys_report_raises_its_faults_and_an_old_proxy_is_unchecked() {
+        let names = |fence: FenceView| -> Vec<String> {
+            of_report("alice", &fence).into_iter().map(|found| found.alarm.name).collect()
+        };
+        let faults = FenceStatus {
+            lacks_standby: true,
+            absent_interceptors: vec!["jit".into()],
+            ..Default::default()
+        };
+        assert_eq!(names(FenceView::Present(Box::new(faults))), ["MuxProxyNoStandby", "MuxProxyAway"]);
+        assert!(names(FenceView::Present(Box::default())).is_empty());
+        assert_eq!(names(FenceView::Absent), ["MuxProxyUnchecked"]);
+    }
 
     #[test]
     fn a_channel_without_a_free_slot_names_both_peers() {
@@ -158,7 +255,7 @@ mod tests {
         assert_eq!(of_channel("alice", &channel(27)), None);
         let summary = of_channel("alice", &channel(28)).unwrap().alarm.summary;
         assert!(summary.contains("mallory\\n (020202020202) uses 30 of 30"), "{summary}");
-        assert!(summary.contains("channel 125x1542x0."), "{summary}");
+        assert!(summary.contains("channel 125x1542x0 of alice"), "{summary}");
         assert!(summary.contains("to peer 030303030303 hold 28"), "{summary}");
     }
 }
