@@ -24,13 +24,16 @@ macro_rules! rows {
     };
 }
 
+mod channels;
+mod journals;
 mod nodes;
+mod offers;
 mod paging;
 mod payments;
 mod replicas;
 
 fn all() -> Vec<Row> {
-    [replicas::ROWS, nodes::ROWS, payments::ROWS, paging::ROWS].concat()
+    [replicas::ROWS, nodes::ROWS, channels::ROWS, journals::ROWS, offers::ROWS, payments::ROWS, paging::ROWS].concat()
 }
 
 #[test]

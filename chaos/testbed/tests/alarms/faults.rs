@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "shared test code")]
 
 use crate::support::{SOON, TestCluster};
+use mux_proto::lndsim::v1::SetFlagsRequest;
 use mux_raft::machine::model::LND_INTERCEPT_DELTA;
 use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::ProxyProcess;
@@ -20,6 +21,20 @@ impl TestCluster {
 
     pub(crate) fn proxy(&mut self, lnd: usize) -> &mut ProxyProcess {
         self.cluster.lnds[lnd].proxy.as_mut().unwrap()
+    }
+
+    /// Asserts that `muxcli status` prints each of these texts.
+    pub(crate) async fn assert_status_has(&self, texts: &[&str]) {
+        let status = self.cli(0, &["status"]).await;
+        for text in texts {
+            assert!(status.contains(*text), "the status lacks {text:?}:\n{status}");
+        }
+    }
+
+    /// Makes an LND report this version.
+    pub(crate) async fn set_lnd_version(&self, lnd: usize, version: &str) {
+        let flags = SetFlagsRequest { version: Some(version.to_owned()), ..Default::default() };
+        self.cluster.lnds[lnd].control().set_flags(flags).await.unwrap();
     }
 
     pub(crate) async fn kill_replicas(&mut self, indexes: &[usize]) {

@@ -90,10 +90,12 @@ impl Core {
         self.dirty.channels.insert(chan_id);
         if let Some(channel) = self.lnrpc_channel(chan_id) {
             let funding = PendingUpdate { txid: txid.into_iter().rev().collect(), output_index: 0 };
-            self.channel_event(
-                event::UpdateType::PendingOpenChannel,
-                event::Channel::PendingOpenChannel(funding),
-            );
+            if request.lifetime_s == 0 {
+                self.channel_event(
+                    event::UpdateType::PendingOpenChannel,
+                    event::Channel::PendingOpenChannel(funding),
+                );
+            }
             self.channel_event(event::UpdateType::OpenChannel, event::Channel::OpenChannel(channel));
         }
         Ok(reply)

@@ -17,8 +17,8 @@ use tokio::time::sleep;
 /// The index of the node that joins and leaves.
 const CAROL: usize = 2;
 
-/// How long a restart of LND takes. It exceeds the delays of `MuxNoStream` and of the metric.
-const LND_DOWNTIME: Duration = Duration::from_secs(30);
+/// How long a restart of LND takes. It exceeds the time after which `MuxNoStream` and `MuxProxyAway` fire.
+const LND_DOWNTIME: Duration = Duration::from_secs(75);
 
 pub(super) struct Procedure {
     /// Begins with the heading in the manual.
