@@ -20,17 +20,20 @@ use axum::extract::State;
 use axum::middleware::map_response;
 use axum::routing::post;
 use http::{HeaderMap, HeaderValue, Request, Response};
-use mux_proto::mux::proxy::v1::{SitRequest, SitResponse};
+use mux_proto::mux::proxy::v1::{CapReport, SitRequest, SitResponse};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft_io::{ChannelError, InboundConnectionInfo};
 use muxd_front_node::{
-    ALONE, FEWER_EVENTS, Generation, LOG_INDEX, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal,
+    ALONE, CAP_REPORT, FEWER_EVENTS, Generation, LOG_INDEX, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED,
+    Refusal,
 };
 use parking_lot::Mutex;
+use prost::Message as _;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tonic::Status;
+use tonic::metadata::BinaryMetadataValue;
 use tonic::transport::server::TlsConnectInfo;
 use tonic_prost::ProstCodec;
 use tower::{Service as _, ServiceExt as _};
@@ -39,6 +42,8 @@ use tower::{Service as _, ServiceExt as _};
 const HTLC_INTERCEPTOR: &str = "/routerrpc.Router/HtlcInterceptor";
 
 const SUBSCRIBE_CHANNEL_EVENTS: &str = "/lnrpc.Lightning/SubscribeChannelEvents";
+
+const LIST_PAYMENTS: &str = "/lnrpc.Lightning/ListPayments";
 
 /// The calls of a protective force-close.
 const FORCE_CLOSE_CALLS: [&str; 2] = ["/lnrpc.Lightning/AddInvoice", "/lnrpc.Lightning/CloseChannel"];
@@ -67,6 +72,7 @@ pub(super) struct ClusterCalls {
     pub(super) held: HeldCalls,
     pub(super) fence: Arc<Fence>,
     pub(super) log: Option<Arc<LogCopy>>,
+    pub(super) slot: InterceptorSlotHandle,
 }
 
 impl ClusterCalls {
@@ -164,7 +170,35 @@ impl Passthrough {
         if may_share_events(&request) {
             return self.channel_feed.serve(Box::pin(self.call(request, upstream))).await;
         }
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| request.uri().path() == LIST_PAYMENTS)
+            && request.headers().contains_key(CAP_REPORT)
+        {
+            return Box::pin(self.call_and_report(request, upstream, &cluster.slot)).await;
+        }
         self.call(request, upstream).await
+    }
+
+    /// Relays a call, and adds the [`CapReport`] to the response unless LND has refused the call.
+    async fn call_and_report(
+        &self,
+        request: Request<Body>,
+        upstream: UpstreamConnection,
+        slot: &InterceptorSlotHandle,
+    ) -> Result<Response<Body>, Status> {
+        let headers = request.headers().clone();
+        let mut response = self.call(request, upstream.clone()).await?;
+        if response.headers().contains_key(Status::GRPC_STATUS) {
+            return Ok(response);
+        }
+        let report = match &self.cap {
+            Some(cap) => cap.report(&headers, &upstream, slot).await,
+            None => CapReport::default(),
+        };
+        let encoded = BinaryMetadataValue::from_bytes(&report.encode_to_vec());
+        if let Ok(value) = HeaderValue::from_bytes(encoded.as_encoded_bytes()) {
+            response.headers_mut().insert(CAP_REPORT, value);
+        }
+        Ok(response)
     }
 
     async fn call(

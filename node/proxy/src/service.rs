@@ -153,6 +153,7 @@ impl Service {
             held: self.held_calls.clone(),
             fence: Arc::clone(&self.slot.fence),
             log: journals.as_ref().map(|journals| Arc::clone(&journals.log)),
+            slot: self.slot.clone(),
         });
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
         let routes =

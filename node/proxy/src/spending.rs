@@ -4,6 +4,7 @@
 //! on with the paying macaroon. It copies the request's `time-before` caveat, so that LND still enforces the expiry.
 
 mod ledger;
+mod report;
 
 use super::upstream::UpstreamConnection;
 use anyhow::{Context as _, anyhow, bail};
@@ -14,7 +15,7 @@ use http_body_util::{BodyExt as _, Limited};
 use ledger::{DAY_S, Ledger};
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_machine::types::PaymentHash;
-use mux_proto::lndapi::lnrpc::ListPaymentsRequest;
+use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, SendPaymentRequest};
 use mux_proto::lnrpc::CloseChannelRequest;
 use muxd_common::config::{FileChecker, Problem};
@@ -98,6 +99,7 @@ pub(super) struct SpendingCap {
     config: SendingConfig,
     /// The ledger, and when it was last read from LND.
     ledger: Mutex<(Ledger, Option<Instant>)>,
+    listing: Mutex<report::Listing>,
     is_closed: AtomicBool,
 }
 
@@ -110,7 +112,8 @@ impl SpendingCap {
         for result in ["sent", "refused"] {
             metrics::counter!("mux_proxy_payments_total", "result" => result).increment(0);
         }
-        Self { config, ledger: Mutex::new((ledger, None)), is_closed: AtomicBool::new(false) }
+        let ledger = Mutex::new((ledger, None));
+        Self { config, ledger, listing: Mutex::default(), is_closed: AtomicBool::new(false) }
     }
 
     /// Admits no more payments, because the next process does not know this one's ledger.
@@ -289,19 +292,32 @@ fn claim(request: &SendPaymentRequest) -> anyhow::Result<PaymentCost> {
 
 /// Reads the last day's payments from LND, which makes the cap outlast a restart of the proxy.
 async fn refresh(ledger: &mut Ledger, lnd: &PaymentClient) -> Result<(), Status> {
-    let mut request = ListPaymentsRequest {
+    let mut request = first_page();
+    while let Some(payments) = next_page(lnd, &mut request).await? {
+        payments.iter().for_each(|payment| ledger.observe(payment));
+    }
+    Ok(())
+}
+
+fn first_page() -> ListPaymentsRequest {
+    ListPaymentsRequest {
         include_incomplete: true,
         max_payments: PAGE_SIZE,
         creation_date_start: now_s().saturating_sub(DAY_S),
         omit_hops: true,
         ..ListPaymentsRequest::default()
-    };
-    loop {
-        let payments = lnd.list(request).await?.payments;
-        let Some(last) = payments.iter().map(|payment| payment.payment_index).max() else { return Ok(()) };
-        payments.iter().for_each(|payment| ledger.observe(payment));
-        request.index_offset = last;
     }
+}
+
+/// Returns the page that `request` names, unless it is empty, and advances `request`.
+async fn next_page(
+    lnd: &PaymentClient,
+    request: &mut ListPaymentsRequest,
+) -> Result<Option<Vec<Payment>>, Status> {
+    let payments = lnd.list(*request).await?.payments;
+    let Some(last) = payments.iter().map(|payment| payment.payment_index).max() else { return Ok(None) };
+    request.index_offset = last;
+    Ok(Some(payments))
 }
 
 async fn read(path: &Path) -> anyhow::Result<Macaroon> {

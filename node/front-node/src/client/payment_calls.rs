@@ -10,14 +10,16 @@ use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lndapi::routerrpc::{
     RouteFeeRequest, RouteFeeResponse, SendPaymentRequest, TrackPaymentRequest,
 };
+use mux_proto::mux::proxy::v1::CapReport;
 use mux_raft_io::PeerChannel;
 use muxd_common::macaroon::Macaroon;
 use parking_lot::Mutex;
+use prost::Message as _;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tonic::client::Grpc;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
@@ -26,6 +28,9 @@ pub const TAG_RECORD: u64 = 0x6d75_7801;
 
 /// The response header with which a proxy says that it keeps a `SendPaymentV2` call open without its caller.
 pub const HOLDS_CALL: &str = "mux-proxy-holds-call";
+
+/// The request header that asks a proxy for its [`CapReport`], and the response header that has it.
+pub const CAP_REPORT: &str = "mux-cap-report-bin";
 
 /// Why a proxy that stops refuses a payment. Its successor may accept it.
 pub const PROXY_STOPS: &str = "this proxy process is stopping";
@@ -51,6 +56,12 @@ impl PaymentClient {
     #[must_use]
     pub fn new(channel: PeerChannel, macaroon: Macaroon) -> Self {
         Self { channel, macaroon, log_index: None }
+    }
+
+    /// Returns the macaroon of the calls.
+    #[must_use]
+    pub fn macaroon(&self) -> &Macaroon {
+        &self.macaroon
     }
 
     /// Returns a client whose macaroon has one more caveat.
@@ -116,9 +127,28 @@ impl PaymentClient {
 
     /// Calls `ListPayments`.
     pub async fn list(&self, request: ListPaymentsRequest) -> Result<ListPaymentsResponse, Status> {
+        self.list_payments(self.authorized(request)?).await.map(Response::into_inner)
+    }
+
+    /// Checks that LND accepts the macaroon, and returns the proxy's report if there is one. The call lists the payments
+    /// before the first, so LND reads no record and logs no error.
+    pub async fn probe(&self) -> Result<Option<CapReport>, Status> {
+        let none =
+            ListPaymentsRequest { index_offset: 1, reversed: true, max_payments: 1, ..Default::default() };
+        let mut request = self.authorized(none)?;
+        request.metadata_mut().insert_bin(CAP_REPORT, BinaryMetadataValue::from_bytes(&[1]));
+        let response = self.list_payments(request).await?;
+        let report = response.metadata().get_bin(CAP_REPORT).and_then(|value| value.to_bytes().ok());
+        Ok(report.and_then(|report| CapReport::decode(report).ok()))
+    }
+
+    async fn list_payments(
+        &self,
+        request: Request<ListPaymentsRequest>,
+    ) -> Result<Response<ListPaymentsResponse>, Status> {
         let mut grpc = self.grpc().await?;
         let path = http::uri::PathAndQuery::from_static("/lnrpc.Lightning/ListPayments");
-        grpc.unary(self.authorized(request)?, path, ProstCodec::default()).await.map(Response::into_inner)
+        grpc.unary(request, path, ProstCodec::default()).await
     }
 
     /// Calls `EstimateRouteFee` for a destination. For a payment request, LND would send HTLCs, so it never gets one.

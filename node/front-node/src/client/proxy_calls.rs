@@ -5,7 +5,7 @@ use mux_proto::lnrpc::{
 };
 use std::error::Error as _;
 use std::sync::atomic::Ordering;
-use tonic::Status;
+use tonic::{Code, Status};
 
 impl LndClient {
     /// Waits until LND has received the earlier calls on this connection, by making a `LookupHtlcResolution` call. In a
@@ -104,6 +104,24 @@ impl LndClient {
             // `Unknown`.
             Ok(Err(status)) => Err(Status::unknown(status.message())),
             Err(_) => Err(Status::unavailable("the proxy timed out while checking this macaroon with LND")),
+        }
+    }
+
+    /// Returns the error with which LND would refuse a payment with this macaroon, if it would. The call has no timeout.
+    ///
+    /// # Errors
+    /// LND did not check the macaroon.
+    #[doc(hidden)]
+    pub async fn payment_refusal(&self, macaroon: bytes::Bytes) -> Result<Option<String>, Status> {
+        // Both calls need the same permission.
+        let request = CheckMacPermRequest {
+            full_method: "/routerrpc.Router/SendPaymentV2".into(),
+            ..interceptor_permission(macaroon)
+        };
+        match self.lightning().check_macaroon_permissions(request).await {
+            Ok(_) => Ok(None),
+            Err(status) if status.code() == Code::InvalidArgument => Ok(Some(status.message().to_owned())),
+            Err(status) => Err(status),
         }
     }
 }

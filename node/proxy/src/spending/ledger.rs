@@ -17,6 +17,8 @@ struct Charge {
     msat: u64,
     /// Whether `msat` is the limit per payment, because an earlier process sent the request and it is in flight.
     is_assumed: bool,
+    /// Whether LND has reported the end of the payment.
+    has_ended: bool,
 }
 
 /// The cluster's payments of the last day, by tag.
@@ -41,17 +43,27 @@ impl Ledger {
             started_s: created_s,
             msat: self.payment_max_msat.max(value_msat),
             is_assumed: true,
+            has_ended: false,
         });
         // A replica can reuse a tag that the ledger has forgotten. The old record must not release the new charge.
         if created_s.saturating_add(DAY_S / 2) < charge.started_s {
             return;
         }
-        charge.is_assumed &= !matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed);
+        charge.has_ended = has_ended(payment);
+        charge.is_assumed &= !charge.has_ended;
         match payment.status() {
             PaymentStatus::Succeeded if let Some(cost_msat) = cost_msat(payment) => charge.msat = cost_msat,
             PaymentStatus::Failed => charge.msat = 0,
             _ if charge.msat == 0 => charge.msat = self.payment_max_msat.max(value_msat),
             _ => {}
+        }
+    }
+
+    /// Like [`Self::observe`], for a record that may be older than what the ledger knows.
+    pub(super) fn observe_late(&mut self, payment: &Payment) {
+        let tag = payment.first_hop_custom_records.get(&TAG_RECORD);
+        if has_ended(payment) || tag.is_some_and(|tag| !self.charges.contains_key(&tag[..])) {
+            self.observe(payment);
         }
     }
 
@@ -62,8 +74,24 @@ impl Ledger {
     }
 
     pub(super) fn has_room(&mut self, msat: u64, now_s: u64) -> bool {
+        self.used_msat(now_s).saturating_add(msat) <= self.day_max_msat
+    }
+
+    fn used_msat(&mut self, now_s: u64) -> u64 {
         self.charges.retain(|_, charge| charge.started_s.saturating_add(DAY_S) >= now_s);
-        self.charges.values().map(|charge| charge.msat).fold(msat, u64::saturating_add) <= self.day_max_msat
+        self.charges.values().map(|charge| charge.msat).fold(0, u64::saturating_add)
+    }
+
+    /// Returns the most that a new request may cost.
+    pub(super) fn cost_max_msat(&mut self, now_s: u64) -> u64 {
+        let used_msat = self.used_msat(now_s);
+        self.day_max_msat.saturating_sub(used_msat).min(self.payment_max_msat)
+    }
+
+    /// Returns whether the end of a payment could raise [`Self::cost_max_msat`].
+    pub(super) fn may_allow_more(&mut self, now_s: u64) -> bool {
+        self.cost_max_msat(now_s) < self.payment_max_msat
+            && self.charges.values().any(|charge| !charge.has_ended && charge.msat > 0)
     }
 
     /// Returns whether only assumed charges leave no room for a request.
@@ -92,9 +120,14 @@ impl Ledger {
         if self.charges.contains_key(tag) {
             bail!("its tag was used before");
         }
-        self.charges.insert(tag.to_vec(), Charge { started_s: now_s, msat, is_assumed: false });
+        let charge = Charge { started_s: now_s, msat, is_assumed: false, has_ended: false };
+        self.charges.insert(tag.to_vec(), charge);
         Ok(())
     }
+}
+
+fn has_ended(payment: &Payment) -> bool {
+    matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed)
 }
 
 /// Returns what a payment that succeeded cost, if its record shows that. In a listing without hops, LND's SQL store

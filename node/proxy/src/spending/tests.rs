@@ -151,3 +151,21 @@ fn after_a_reload_a_request_may_wait_for_the_payments_of_the_earlier_process() {
     ledger.charge(&[2], 500, NOW_S).unwrap();
     assert!(!ledger.has_room(500, NOW_S) && !ledger.may_get_room(500, NOW_S));
 }
+
+#[test]
+fn the_highest_cost_is_the_lower_of_the_cap_per_payment_and_the_rest_of_the_day() {
+    let mut ledger = Ledger::new(600, 1_000);
+    let mut after = |change: &dyn Fn(&mut Ledger)| {
+        change(&mut ledger);
+        (ledger.cost_max_msat(NOW_S), ledger.may_allow_more(NOW_S))
+    };
+    assert_eq!(after(&|ledger| ledger.charge(&[1], 400, NOW_S).unwrap()), (600, false));
+    assert_eq!(after(&|ledger| ledger.charge(&[2], 600, NOW_S).unwrap()), (0, true));
+    assert_eq!(after(&|ledger| ledger.observe_late(&record(1, PaymentStatus::Failed, 400, 0))), (400, true));
+    let paid = record(2, PaymentStatus::Succeeded, 500, 1);
+    assert_eq!(after(&|ledger| ledger.observe_late(&paid)), (499, false));
+    let outdated = record(1, PaymentStatus::InFlight, 400, 0);
+    assert_eq!(after(&|ledger| ledger.observe_late(&outdated)), (499, false));
+    let of_earlier_process = record(3, PaymentStatus::InFlight, 1, 0);
+    assert_eq!(after(&|ledger| ledger.observe_late(&of_earlier_process)), (0, true));
+}

@@ -1,0 +1,80 @@
+//! Tells a replica what the cap still allows, and whether LND accepts the proxy's paying macaroon.
+
+use super::{CHECK_TIMEOUT, REFRESH_INTERVAL, SpendingCap, first_page, next_page, now_s, read};
+use crate::slot::InterceptorSlotHandle;
+use crate::upstream::UpstreamConnection;
+use http::HeaderMap;
+use mux_proto::mux::proxy::v1::CapReport;
+use muxd_front_node::PaymentClient;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+/// The shortest time between two listings of the last day's payments for the reports.
+const LISTING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The state of the listings for the reports. They do not replace those before a payment.
+#[derive(Default)]
+pub(super) struct Listing {
+    has_succeeded: bool,
+    not_before: Option<Instant>,
+}
+
+impl SpendingCap {
+    /// Returns the report for a call with these headers. It is empty unless the call has the replicas' macaroon.
+    pub(crate) async fn report(
+        &self,
+        headers: &HeaderMap,
+        upstream: &UpstreamConnection,
+        slot: &InterceptorSlotHandle,
+    ) -> CapReport {
+        let Some((caller, _)) = self.caller(headers).await else { return CapReport::default() };
+        let lnd = PaymentClient::new(upstream.channel.clone(), caller);
+        let (is_counted, checked) =
+            tokio::join!(self.count_payments(&lnd), timeout(CHECK_TIMEOUT, self.refusal(slot)));
+        let cost_max_msat = self.ledger.lock().await.0.cost_max_msat(now_s());
+        let mut report = CapReport { cost_max_msat: Some(cost_max_msat), ..CapReport::default() };
+        report.check_error = match checked {
+            Ok(Ok(Some(refusal))) => return CapReport { refusal, ..report },
+            Ok(Ok(None)) if is_counted => return report,
+            Ok(Ok(None)) => "the proxy could not list the last day's payments".to_owned(),
+            Ok(Err(status)) => format!("the proxy could not check its paying macaroon: {}", status.message()),
+            Err(_) => "the proxy timed out while checking its paying macaroon".to_owned(),
+        };
+        report
+    }
+
+    async fn refusal(&self, slot: &InterceptorSlotHandle) -> Result<Option<String>, Status> {
+        let macaroon = match read(&self.config.macaroon).await {
+            Ok(macaroon) => macaroon.to_bytes().to_vec(),
+            Err(why) => return Ok(Some(format!("{why:#}"))),
+        };
+        let lnd = slot.lnd()?;
+        lnd.payment_refusal(macaroon.into()).await
+    }
+
+    /// Reads the last day's payments if that can change the report. Returns whether they have ever been read.
+    async fn count_payments(&self, lnd: &PaymentClient) -> bool {
+        let mut listing = self.listing.lock().await;
+        let is_useful = !listing.has_succeeded || self.ledger.lock().await.0.may_allow_more(now_s());
+        if is_useful && listing.not_before.is_none_or(|time| time <= Instant::now()) {
+            // LND may go on with a listing that timed out or was cancelled, so the next one waits longer.
+            listing.not_before = Some(Instant::now() + REFRESH_INTERVAL);
+            if let Ok(listed) = timeout(CHECK_TIMEOUT, self.observe_last_day(lnd)).await {
+                listing.has_succeeded |= listed.is_ok();
+                listing.not_before = Some(Instant::now() + LISTING_INTERVAL);
+            }
+        }
+        listing.has_succeeded
+    }
+
+    /// Does not hold the ledger's lock during a call, because payments wait for that lock.
+    async fn observe_last_day(&self, lnd: &PaymentClient) -> Result<(), Status> {
+        let mut request = first_page();
+        while let Some(payments) = next_page(lnd, &mut request).await? {
+            let (ledger, _) = &mut *self.ledger.lock().await;
+            payments.iter().for_each(|payment| ledger.observe_late(payment));
+        }
+        Ok(())
+    }
+}
