@@ -389,10 +389,11 @@ tests:
               summary: "observing: the firewall would reject 50% of forwards"
               runbook_url: deploy/runbooks/MuxFirewallRejects.md
 
-  - name: an outgoing payment fires after an hour in flight, until it ends
+  - name: on a replica before 0.9.0, an outgoing payment fires after an hour in flight, until it ends
     interval: 1m
     input_series:
       - {series: 'mux_outgoing_oldest_in_flight_seconds{job="mux",instance="mux-0"}', values: '0+60x70 0x5'}
+      - {series: 'mux_ready{job="mux",instance="mux-0"}', values: '1x76'}
     alert_rule_test:
       - {eval_time: 60m, alertname: MuxPaymentStuck}
       - eval_time: 68m

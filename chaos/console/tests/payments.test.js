@@ -42,6 +42,7 @@ describe("the Sending page", () => {
   test("shows the paying nodes and the budget before the first payment", async () => {
     const page = await demo.page("payments");
     await sees(page, "No payments yet");
+    await sees(page, "Sending payments of up to about");
     assert.match(await region(page, "Paying nodes").innerText(), /alice\s+Ready/);
     await sees(region(page, "Budgets"), "0 sat of 10,000,000 sat per day");
     await auditBoth(page, "payments-new");

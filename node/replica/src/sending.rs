@@ -10,6 +10,7 @@
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
 //! * `blinded_hops`: the paths that must not reach LND.
+//! * `probes`: checks the paying macaroons and the caps. `payers`: what each node can send, for the status and the alarms.
 //! * `slots` and `queue`: each budget's share of HTLC slots. `quotas`: the bounds on work that costs a caller nothing.
 
 mod attempt;
@@ -22,6 +23,8 @@ mod guard;
 mod isolation;
 mod nodes;
 mod paths;
+mod payers;
+mod probes;
 mod progress;
 mod queue;
 mod quotas;
@@ -35,7 +38,9 @@ mod watch;
 
 pub use guard::GuardedNet;
 pub use isolation::HashView;
-pub use nodes::{NodeRecord, PayingNodeError, PayingNodes, largest_payment_msat};
+pub use nodes::{NodeRecord, PayingNodeError, PayingNodes};
+pub use payers::{Availability, Payer, amount_within};
+pub use probes::Obstacle;
 pub use quotas::Quota;
 pub use quotes::Destination;
 pub use start::{Order, START_WITHIN, Started};

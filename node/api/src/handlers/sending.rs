@@ -1,10 +1,12 @@
 //! `mux.v1.SendingService`: budgets, the history of outgoing payments, and their administration.
 
 mod admin;
+mod availability;
 mod history;
 mod view;
 
 pub(super) use admin::{budget_limits, reconcile, require_budget_admin};
+pub(super) use availability::{headline, total_failure};
 pub(super) use history::events;
 pub(super) use view::budget;
 

@@ -58,7 +58,7 @@ function summary(status) {
   return h(
     "div.stack",
     {},
-    obstacle(status),
+    headline(status),
     h(
       "div.tiles",
       {},
@@ -71,26 +71,20 @@ function summary(status) {
     h(
       "div.columns",
       { key: "resources" },
-      status.nodes.length > 0 &&
-        card(
-          "Paying nodes",
-          null,
-          nodes(status.nodes),
-          h("p", {}, `The largest payment that can be sent is about ${sat(status.largest_payment_msat)}.`),
-        ),
+      status.nodes.length > 0 && card("Paying nodes", null, nodes(status.nodes)),
       card("Budgets", null, budgets(status.budgets)),
     ),
   );
 }
 
 /**
- * Explains why the cluster cannot pay at the moment.
+ * Says what the cluster can send, or why it cannot.
  * @param {Status} status
  */
-function obstacle(status) {
+function headline(status) {
   /** @type {(tone: string, title: string, ...text: import("../dom.js").Children) => import("../dom.js").View} */
   const verdict = (tone, title, ...text) =>
-    h(`div.verdict.${tone}`, { key: "obstacle", role: "status" }, h("p.title", {}, title), h("p", {}, text));
+    h(`div.verdict.${tone}`, { key: "headline", role: "status" }, h("p.title", {}, title), h("p", {}, text));
   if (status.needs_reconciliation) {
     return verdict(
       "warn",
@@ -103,10 +97,11 @@ function obstacle(status) {
   if (!status.nodes.length) {
     return verdict("warn", "Sending is off", "To turn it on, ", ...remedy(status), ".");
   }
-  return (
-    !status.nodes.some((node) => node.connected && !node.disabled && !node.problem) &&
-    verdict("bad", "No paying node is available", "New payments fail until a node is connected, enabled and healthy.")
-  );
+  // A replica before version 0.9.0 sends none.
+  if (!status.headline) return false;
+  const { state, text } = status.headline;
+  const tone = state === "ok" ? "good" : state === "down" ? "bad" : "warn";
+  return h(`div.verdict.${tone}`, { key: "headline", role: "status" }, h("p.title", {}, text));
 }
 
 /** @param {Message<"OutgoingPayment">[]} payments */
@@ -141,7 +136,7 @@ function nodes(all) {
       : node.disabled
         ? badge("plain", "Disabled")
         : node.problem
-          ? badge("bad", "Stalled")
+          ? badge("bad", "Cannot pay")
           : node.last_error
             ? badge("warn", "Failing")
             : badge("good", "Ready");

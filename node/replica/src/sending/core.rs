@@ -13,7 +13,7 @@ use std::time::Duration;
 pub(super) const UNREACHABLE: &str = "the front node is unreachable";
 
 /// How long LND accepts a request's macaroon. LND's clock may be ahead of the replica's by almost this much.
-const VALID_MS: u64 = 10_000;
+pub(super) const VALID_MS: u64 = 10_000;
 
 /// The longest time for which one attempt sends HTLCs. It bounds the wait for a fence.
 const TIMEOUT_S_MAX: u16 = 60;

@@ -1,18 +1,18 @@
 //! The front nodes that may pay. Their calls use the links' connections, with the paying macaroons.
 
+use super::probes::Probes;
 use super::quotes::{Destination, Quotes};
 use crate::definition::{Definition, Effective};
 use crate::link::{FenceView, FrontNodeView, Links, ListedChannel};
 use futures::future::{join, join_all};
 use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::mux::v1::PayingNode;
 use mux_raft::consensus::{Consensus, StateCell};
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_common::input::encoded;
 use muxd_common::macaroon::Macaroon;
-use muxd_front_node::{LndClient, LndNet, PaymentClient};
+use muxd_front_node::{LndClient, LndNet, NodeKind, PaymentClient};
 use muxd_lightning::keys::JournalKey;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -66,11 +66,13 @@ pub(super) const STALLED: &str = "its chain backend does not respond";
 
 /// The paying nodes of the cluster's definition. A node whose right to pay was withdrawn still reports its payments.
 pub struct PayingNodes {
-    links: Links,
+    pub(super) links: Links,
     net: Arc<dyn LndNet>,
     pub(super) definition: Arc<Definition>,
     consensus: Arc<dyn Consensus>,
-    errors: Mutex<BTreeMap<NodePubkey, String>>,
+    /// The latest error of a call with the paying macaroon, until a call succeeds.
+    pub(super) errors: Mutex<BTreeMap<NodePubkey, String>>,
+    pub(super) probes: Mutex<Probes>,
     pub(super) quotes: Quotes,
     /// Signs the tags of attempts.
     pub(super) key: JournalKey,
@@ -85,7 +87,8 @@ impl PayingNodes {
         consensus: Arc<dyn Consensus>,
         key: JournalKey,
     ) -> Self {
-        Self { links, net, definition, consensus, errors: Mutex::default(), quotes: Quotes::default(), key }
+        let (errors, probes) = (Mutex::default(), Mutex::default());
+        Self { links, net, definition, consensus, errors, probes, quotes: Quotes::default(), key }
     }
 
     /// Takes the state's lock, so the caller must not hold it.
@@ -192,6 +195,8 @@ impl PayingNodes {
                 is_enabled: state.front_node_mode(&view.node) == FrontNodeMode::Active,
                 is_exclusive: state.is_exclusive(&view.node),
                 is_stalled: view.is_chain_stalled,
+                is_fenced: view.fence.refuses(),
+                is_cln: view.kind == Some(NodeKind::Cln),
                 in_flight_msat,
                 sendable_msat: spendable_msat.saturating_sub(in_flight_msat),
                 channels: view.channels,
@@ -200,43 +205,19 @@ impl PayingNodes {
         };
         cell.read(|state| views.into_iter().map(|view| describe(view, state)).collect())
     }
-
-    /// Describes the paying nodes for operators.
-    pub fn status(&self, cell: &StateCell) -> Vec<PayingNode> {
-        let (links, errors) = (self.links.status(), self.errors.lock().clone());
-        let balance_sat = |node| {
-            links
-                .iter()
-                .find(|link| link.node == node)
-                .and_then(|link| link.channels)
-                .map_or(0, |sums| sums.local_sat)
-        };
-        let describe = |one: NodeState| PayingNode {
-            pub_key: one.node.0.to_vec().into(),
-            connected: one.is_connected,
-            disabled: !one.is_enabled,
-            outbound_msat: balance_sat(one.node).saturating_mul(1_000).saturating_sub(one.in_flight_msat),
-            in_flight: u32::try_from(cell.read(|state| state.open_attempts_at(&one.node)))
-                .unwrap_or(u32::MAX),
-            last_error: errors.get(&one.node).cloned().unwrap_or_default(),
-            problem: if one.is_stalled { STALLED.into() } else { String::new() },
-            sendable_msat: one.sendable_msat,
-            exclusive: one.is_exclusive,
-            alias: one.alias,
-        };
-        self.states(cell).into_iter().map(describe).collect()
-    }
 }
 
 /// What this replica knows about a paying node without calling it.
 pub(super) struct NodeState {
     pub(super) node: NodePubkey,
-    alias: String,
+    pub(super) alias: String,
     pub(super) is_connected: bool,
     pub(super) is_enabled: bool,
     pub(super) is_exclusive: bool,
     pub(super) is_stalled: bool,
-    in_flight_msat: u64,
+    pub(super) is_fenced: bool,
+    pub(super) is_cln: bool,
+    pub(super) in_flight_msat: u64,
     pub(super) sendable_msat: u64,
     channels: Arc<[ListedChannel]>,
 }
@@ -247,12 +228,6 @@ impl NodeState {
         let mut direct = self.channels.iter().filter(|one| Some(one.channel.peer) == destination.payee);
         direct.any(|one| one.spendable_msat >= destination.amount_msat)
     }
-}
-
-/// Returns about the largest payment that a node can send now.
-pub fn largest_payment_msat(nodes: &[PayingNode]) -> u64 {
-    let usable = nodes.iter().filter(|node| node.connected && !node.disabled && node.problem.is_empty());
-    usable.map(|node| node.sendable_msat).max().unwrap_or(0)
 }
 
 /// Formats the error of a call to LND.

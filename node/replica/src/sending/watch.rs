@@ -3,13 +3,12 @@
 //! Every replica tracks every attempt that it finds open at two consecutive ticks. The first one to prove its end
 //! commits it.
 
-use super::Sender;
-use super::nodes::largest_payment_msat;
+use super::{Obstacle, Sender};
 use mux_proto::lndapi::lnrpc::HtlcAttempt;
 use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_raft::machine::sending::{AttemptRequest, AttemptTag, SendingCommand};
 use mux_raft::machine::{Command, State};
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Scope};
 use muxd_common::task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -150,6 +149,7 @@ impl Sender {
             }
         }
         drop(watches);
+        self.start_probes();
         self.export_metrics();
         self.reconcile_if_safe();
     }
@@ -191,10 +191,10 @@ impl Sender {
         metrics::gauge!("mux_outgoing_payments_in_doubt").set(self.doubts().len() as f64);
         metrics::gauge!("mux_outgoing_needs_reconciliation")
             .set(f64::from(u8::from(self.needs_reconciliation())));
-        let nodes = self.nodes().map_or_else(Vec::new, |nodes| nodes.status(self.consensus.state()));
-        metrics::gauge!("mux_outgoing_largest_payment_msat").set(largest_payment_msat(&nodes) as f64);
-        metrics::gauge!("mux_outgoing_stalled_nodes")
-            .set(nodes.iter().filter(|node| !node.problem.is_empty()).count() as f64);
+        let availability = self.availability(Scope::Cluster);
+        metrics::gauge!("mux_outgoing_largest_payment_msat").set(availability.largest_payment_msat() as f64);
+        let stalled = availability.payers.iter().filter(|payer| payer.obstacle == Some(Obstacle::Stalled));
+        metrics::gauge!("mux_outgoing_stalled_nodes").set(stalled.count() as f64);
         self.read(|state| {
             let totals = state.sending_totals();
             metrics::counter!("mux_outgoing_payments_total", "result" => "succeeded")

@@ -284,6 +284,7 @@ async fn payment_status_and_payment_show_match_the_golden_files() {
         largest_payment_msat: 69_000_000,
         fees_msat: 1_000,
         remedy: String::new(),
+        headline: None,
     };
     let hash = "ab".repeat(32);
     for (golden, arguments) in [

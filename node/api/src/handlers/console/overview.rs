@@ -64,6 +64,7 @@ pub(in crate::handlers) async fn get_overview(context: &Context) -> (GetOverview
         front_nodes,
         state_time_ms: context.read_cluster(State::date_ms),
         notes: [nodes::version_notes(&views), offers::notes(context)].concat(),
+        sending: Some(crate::handlers::sending::headline(context)),
         ..Default::default()
     };
     let findings = alarms::add_findings(context, &mut overview, &reports, &leaders_view, &proxies).await;

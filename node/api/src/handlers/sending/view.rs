@@ -1,13 +1,13 @@
 //! Converts outgoing payments and budgets to the messages of `mux.v1`.
 
+use super::availability;
 use crate::handlers::context::Context;
 use crate::handlers::view::bytes;
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::mux::v1::{self, OutgoingPaymentState};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment};
-use mux_raft::types::{ApplicationId, PaymentHash, Scope};
-use muxd_replica::sending::largest_payment_msat;
+use mux_raft::types::{ApplicationId, PaymentHash};
 use std::collections::BTreeMap;
 
 /// The most payments in doubt that the status lists.
@@ -24,29 +24,17 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
             .collect()
     });
     let in_doubt = in_doubt.iter().map(|one| payment(context, one, &doubts)).collect();
-    let mut nodes =
-        context.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(context.consensus.state()));
+    let available = availability::of_caller(context);
+    let nodes: Vec<_> = available.payers.iter().map(|payer| payer.node.clone()).collect();
     let needs_reconciliation = context.sender.needs_reconciliation();
     let remedy = if nodes.is_empty() { context.sender.sending_remedy() } else { String::new() };
     context.read(|state| {
         let (scope, totals) = (context.scope(), state.sending_totals());
-        if let Scope::Application(id) = scope {
-            let budget = state.unscoped().budgets().get(&id.budget_key());
-            let payment_max_msat = budget.map_or(0, |budget| budget.limits.payment_max_msat.0);
-            for node in &mut nodes {
-                // The exact balance would reveal the other applications' payments.
-                node.outbound_msat = node.outbound_msat.min(payment_max_msat);
-                node.sendable_msat = node.sendable_msat.min(payment_max_msat);
-                let open = state.payments_in_flight().filter_map(OutgoingPayment::open_attempt);
-                let here = open.filter(|attempt| attempt.request.node.0[..] == node.pub_key[..]);
-                node.in_flight = u32::try_from(here.count()).unwrap_or(u32::MAX);
-                node.last_error.clear();
-            }
-        }
         let keys = state.unscoped().budgets().keys();
         let own_keys = keys.filter(|key| scope.includes(ApplicationId::of_budget_key(**key)));
         v1::GetSendingStatusResponse {
-            largest_payment_msat: largest_payment_msat(&nodes),
+            largest_payment_msat: available.largest_payment_msat(),
+            headline: Some(availability::describe(&available)),
             nodes,
             budgets: own_keys.filter_map(|key| budget(state.unscoped(), *key)).collect(),
             needs_reconciliation,

@@ -28,9 +28,13 @@ fn to_text(status: &GetSendingStatusResponse) -> String {
     } else {
         format!("off: {}", status.remedy)
     };
+    let largest = match status.largest_payment_msat {
+        0 => "nothing".to_owned(),
+        msat => format!("about {} in one payment", format_amount(msat)),
+    };
     let mut parts = vec![pairs([
         ("Sending", sending),
-        ("Can send", format!("about {} in one payment", format_amount(status.largest_payment_msat))),
+        ("Can send", largest),
         ("In flight", status.in_flight.to_string()),
         ("Succeeded", status.succeeded.to_string()),
         ("Failed", status.failed.to_string()),
@@ -60,7 +64,7 @@ fn node_row(node: &PayingNode) -> Vec<String> {
     let state = match (node.connected, node.disabled) {
         (false, _) => "disconnected",
         (true, true) => "disabled",
-        (true, false) if !node.problem.is_empty() => "stalled",
+        (true, false) if !node.problem.is_empty() => "cannot pay",
         (true, false) => "connected",
     };
     let outbound = format_amount(node.outbound_msat);

@@ -329,7 +329,7 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "mux_outgoing_largest_payment_msat",
         &[],
-        "About the largest payment that a healthy paying node can send, with its fee",
+        "About the largest payment that a healthy paying node can send, within its balance and its proxy's cap",
     ),
     gauge("mux_outgoing_needs_reconciliation", &[], "1 while sending is off because of a restore"),
     gauge("mux_budget_used_msat", &["root_key"], "A budget's charges of the last day, and its reservations"),

@@ -11,6 +11,7 @@ use mux_raft::types::{Msat, NodePubkey};
 use muxd_common::input::payment_request::bolt12_error;
 use muxd_common::server_paths::log_and_hide_paths;
 use muxd_front_node::is_no_route;
+use muxd_replica::sending::Obstacle;
 use std::cmp::Reverse;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -144,11 +145,11 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
         return query.failure(Reason::FailureReasonInsufficientBalance, &why);
     }
     let fee_max = limits.map_or(Msat(u64::MAX), |limits| limits.fee_max(query.amount()));
-    let mut usable = nodes.status(context.consensus.state());
-    usable.retain(|node| node.connected && !node.disabled && node.problem.is_empty());
-    usable.sort_by_key(|node| Reverse(node.outbound_msat.min(amount_max.0)));
+    let mut usable = context.sender.availability(context.scope()).payers;
+    usable.retain(|one| one.node.connected && !one.node.disabled && one.obstacle != Some(Obstacle::Stalled));
+    usable.sort_by_key(|one| Reverse(one.node.outbound_msat.min(amount_max.0)));
     let (quota, mut result) = (&call.quota(), Err(Status::unavailable("no paying node is available")));
-    for node in usable.iter().filter_map(|node| NodePubkey::try_from(node.pub_key.as_ref()).ok()) {
+    for node in usable.iter().filter_map(|one| NodePubkey::try_from(one.node.pub_key.as_ref()).ok()) {
         let Ok(client) = nodes.client(&node).await else { continue };
         let find = |leg| {
             let client = client.clone();
