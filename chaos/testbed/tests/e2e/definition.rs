@@ -210,7 +210,7 @@ async fn two_commands_add_the_first_lightning_address_or_a_webhook_to_a_private_
         findings.iter().all(|finding| report.contains(finding)).then_some(report)
     })
     .await;
-    assert!(!report.contains("The receiver of webhook"), "{report}");
+    assert!(!report.contains("its receiver is failing"), "{report}");
     let test = world.try_cli(0, &["webhook", "test", "1"]).await;
     assert!(test.code == Some(1) && test.err.contains("webhooks.allow"), "{test:?}");
 }

@@ -8,7 +8,7 @@ entries! {
     MONEY_AT_STAKE = Entry::critical(
         "MuxMoneyAtStake",
         &[Area::Payments],
-        "Search the replicas' log output for ALARM. The line names the HTLC and says what to do.",
+        "Search the replicas' log output for ALARM, which names the HTLC, and check that HTLC on its front node.",
     )
     // The check cannot tell a new alarm from a replayed one while the replica starts.
     .query("sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0")
@@ -24,7 +24,7 @@ entries! {
     PAYMENT_NEAR_DEADLINE = Entry::critical(
         "MuxPaymentNearDeadline",
         &[Area::Payments],
-        "Settle or cancel the invoice now. The Front nodes page lists the unresolved HTLCs.",
+        "Find the accepted invoice with `muxcli invoice list`, and settle or cancel it now.",
     )
     .needs(&[Need::Quorum])
     .alert(MINUTE, &[Label::Node], "{job}: LND {node} will automatically fail a held payment within ten blocks")
@@ -34,29 +34,47 @@ entries! {
 pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_restore))),
     Check::Metric(REPLAYED, Condition::Rose, |alarm, _| {
-        at_stake(alarm, format!("Funds are at risk: the alarm {alarm} was raised in the last ten minutes."))
+        at_stake(alarm, format!("Funds are at risk, because {} in the last ten minutes.", event(alarm)))
     }),
     Check::Metric("mux_htlc_rescue_alarms_total", Condition::Rose, |node, _| {
-        let summary = format!("A settled HTLC at {node} is not final and about to expire.");
-        let remedy =
-            "Search the replicas' log output for CRITICAL. Force-close the channel if the line says so.";
+        let summary = format!(
+            "A payment may be lost, because a settled HTLC at {node} is not final and about to expire."
+        );
+        let remedy = "Search the replicas' log output for CRITICAL, and follow the advice in that line.";
         at_stake("rescue", summary).about(Label::Node, node).remedy(remedy)
     }),
     Check::Metric("mux_htlc_unconfirmed", Condition::Above(0.0), |node, _| {
-        let summary = format!("The final resolution of an HTLC at {node} is unknown.");
+        let summary = format!(
+            "An invoice cannot finish, because the final resolution of its HTLC at {node} is unknown."
+        );
         let remedy = "Find out in LND whether it was paid, and record the result with `muxcli htlc resolve`.";
         at_stake("unconfirmed", summary).about(Label::Node, node).remedy(remedy)
     }),
     Check::Metric("mux_link_unoffered_htlcs", Condition::Above(0.0), |node, _| {
-        let summary = format!("{node} no longer delivers a pending HTLC to the interceptor.");
-        let remedy = "Search the replicas' log output for ALARM. A settled HTLC needs a force-close before it expires.";
+        let summary = format!(
+            "A pending HTLC cannot be settled or failed, because {node} no longer delivers it to the interceptor."
+        );
+        let remedy = "Search the replicas' log output for ALARM, and follow the advice in that line.";
         at_stake("unoffered", summary).about(Label::Node, node).remedy(remedy)
     }),
     Check::Metric("mux_htlc_min_blocks_to_deadline", Condition::Below(10.0), |node, _| {
-        let summary = format!("{node} will fail a held payment within ten blocks.");
+        let summary = format!(
+            "{node} will fail a held payment within ten blocks, because its invoice is neither settled nor canceled."
+        );
         PAYMENT_NEAR_DEADLINE.raise(summary).about(Label::Node, node)
     }),
 ];
+
+/// Describes a label value of [`REPLAYED`].
+fn event(alarm: &str) -> &'static str {
+    match alarm {
+        "settled_without_decision" => "a front node settled an HTLC without the cluster's decision",
+        "decided_part_lost" => "an HTLC of a decided payment or of an accepted hold invoice was lost",
+        "unconfirmed" => "the cluster could not prove the final resolution of an HTLC",
+        "contradicting_final" => "a front node reported two different final resolutions for one HTLC",
+        _ => "a replica logged an alarm about an HTLC",
+    }
+}
 
 fn at_stake(alarm: &str, summary: String) -> Finding {
     MONEY_AT_STAKE.raise(summary).about(Label::Alarm, alarm)
@@ -65,7 +83,7 @@ fn at_stake(alarm: &str, summary: String) -> Finding {
 /// This cause fires no alert, because every restore has it for a moment. If it lasts, no replica becomes ready.
 fn of_restore(state: &State) -> Option<Finding> {
     let in_doubt = state.restored().map_or(0, |restored| restored.in_doubt.len());
-    let summary = format!("After a restore, {in_doubt} HTLCs are in doubt, and their payments wait.");
+    let summary = format!("Payments wait, because {in_doubt} HTLCs are in doubt after a restore.");
     let remedy = "Connect all front nodes. If one is lost for good, run `muxcli restore accept`.";
     (in_doubt > 0).then(|| at_stake("in_doubt", summary).remedy(remedy))
 }

@@ -6,7 +6,7 @@ use muxd_replica::webhook::{LatestFailures, is_refused_destination};
 
 entries! {
     // A failed attempt fires no alert, and a dead letter does so for an hour. The old query bridges a leader change.
-    WEBHOOK_FAILS = Entry::warning("MuxWebhookFails", &[Area::Webhooks], "The Webhooks page shows the receiver's error. The cluster keeps retrying.")
+    WEBHOOK_FAILS = Entry::warning("MuxWebhookFails", &[Area::Webhooks], "Run `muxcli webhook test` with the webhook's id, and fix the error that it shows.")
         .needs(&[Need::Quorum, Need::Reports])
         .alert(0, &[], "{job}: a webhook event has been undelivered for 10 minutes, or became a dead letter")
         .only(r#"cause="undelivered""#)
@@ -16,13 +16,14 @@ entries! {
 
 pub(super) const CHECKS: &[Check] = &[
     Check::Metric("mux_webhook_oldest_undelivered_seconds", Condition::Above(600.0), |_, _| {
-        let finding = fails("undelivered", "A webhook event has been undelivered for ten minutes.".into());
-        finding.remedy("Send a test event from the Webhooks page to see the error.")
+        let summary =
+            "An application misses events, because its webhook has not acknowledged one for ten minutes.";
+        fails("undelivered", summary.into())
     }),
     Check::Metric("mux_webhook_dead_letters", Condition::Above(0.0), |_, _| {
-        let finding =
-            fails("dead_letters", "A webhook has dead letters, so its receiver has missed events.".into());
-        finding.remedy("Fix the cause, and redeliver them from the Webhooks page.")
+        let summary = "An application has missed events, because its webhook has dead letters.";
+        let remedy = "Once the receiver works, send each of them again with `muxcli webhook redeliver`.";
+        fails("dead_letters", summary.into()).remedy(remedy)
     }),
     Check::Replica(|context, _| {
         let failures = context.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();
@@ -44,7 +45,7 @@ fn of_failure(failure: &WebhookFailure) -> Finding {
         let remedy = "Run `muxcli settings --webhooks-allow`, or correct the key in the leader's muxd.toml if it is set there.";
         fails("refused", summary).remedy(remedy)
     } else {
-        fails("receiver", format!("The receiver of webhook {id} is failing, so its events are delayed."))
+        fails("receiver", format!("The events of webhook {id} are delayed, because its receiver is failing."))
     };
     finding.about(Label::Webhook, &id.to_string())
 }
