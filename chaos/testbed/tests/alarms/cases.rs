@@ -31,9 +31,20 @@ mod offers;
 mod paging;
 mod payments;
 mod replicas;
+mod sending;
 
 fn all() -> Vec<Row> {
-    [replicas::ROWS, nodes::ROWS, channels::ROWS, journals::ROWS, offers::ROWS, payments::ROWS, paging::ROWS].concat()
+    [
+        replicas::ROWS,
+        nodes::ROWS,
+        channels::ROWS,
+        journals::ROWS,
+        offers::ROWS,
+        payments::ROWS,
+        sending::ROWS,
+        paging::ROWS,
+    ]
+    .concat()
 }
 
 #[test]

@@ -1,18 +1,60 @@
-//! Incoming payments, sending and webhooks.
+//! Incoming payments and webhooks.
 
 use crate::case::Case;
+use crate::monitored::MonitoredCluster;
+use crate::observer::Surface;
 use crate::support::ALICE;
-use mux_raft::types::Preimage;
+use mux_proto::lndsim::v1::Stage;
+use mux_proto::mux::v1::InvoiceState;
+use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::ledger::PaymentRecord;
+use mux_testbed::payer::PaymentPlan;
 use mux_testbed::receiver::{DeliveryFault, Receiver};
 use tokio::task::JoinHandle;
 
 const HELD: Preimage = Preimage([1; 32]);
 
+const DUST_MSAT: u64 = 300_000;
+
 rows![
+    a_settle_that_the_peer_does_not_sign_raises_money_at_stake,
     a_hold_invoice_with_eight_blocks_left_raises_payment_near_deadline,
     an_event_that_is_undelivered_for_eleven_minutes_raises_webhook_fails,
 ];
+
+/// Asserts that one finding of an alarm has all these texts in the overview.
+pub(super) async fn assert_says(world: &mut MonitoredCluster, alarm: &str, texts: &[&str]) {
+    let reading = world.observer().read(Surface::Console).await.unwrap();
+    let has_all = reading.named(alarm).any(|finding| texts.iter().all(|text| finding.text.contains(text)));
+    assert!(has_all, "{alarm} lacks one of {texts:?}: {}", reading.json);
+}
+
+/// The HTLC is dust, so the cluster does not close the channel, and the log line says to get the peer to settle it.
+fn a_settle_that_the_peer_does_not_sign_raises_money_at_stake() -> Case {
+    Case::new("MuxMoneyAtStake")
+        .prepare(async |world| {
+            world.limit(ALICE, Stage::Sent).await;
+            let (text, hash) = world.invoice(DUST_MSAT).await;
+            world.pay_settled(PaymentPlan::new("never signed", text, 1)).await;
+            world.wait_state(hash, InvoiceState::Settling).await;
+            world.keep(hash);
+        })
+        .cause(async |world| {
+            let hash: PaymentHash = world.take();
+            world.mine_until_blocks_left(ALICE, hash, 1).await;
+            world.keep(hash);
+        })
+        .check(async |world| {
+            assert_says(world, "MuxMoneyAtStake", &["a settled HTLC at alice is not final", "CRITICAL"])
+                .await;
+        })
+        .remedy(async |world| {
+            let hash: PaymentHash = world.take();
+            world.limit(ALICE, Stage::Final).await;
+            world.wait_state(hash, InvoiceState::Settled).await;
+        })
+        .remembered()
+}
 
 fn a_hold_invoice_with_eight_blocks_left_raises_payment_near_deadline() -> Case {
     Case::new("MuxPaymentNearDeadline")
@@ -22,6 +64,14 @@ fn a_hold_invoice_with_eight_blocks_left_raises_payment_near_deadline() -> Case 
         })
         // The cluster itself fails the payment back at six blocks.
         .cause(async |world| world.mine_until_blocks_left(ALICE, HELD.payment_hash(), 8).await)
+        .check(async |world| {
+            assert_says(
+                world,
+                "MuxPaymentNearDeadline",
+                &["alice will fail a held payment", "settle or cancel"],
+            )
+            .await;
+        })
         .remedy(async |world| {
             let paying: JoinHandle<PaymentRecord> = world.take();
             world.settle_hold(&HELD, paying).await;
@@ -47,6 +97,9 @@ fn an_event_that_is_undelivered_for_eleven_minutes_raises_webhook_fails() -> Cas
         })
         .cause(async |world| {
             world.cli(0, &["webhook", "resume", "1"]).await;
+        })
+        .check(async |world| {
+            assert_says(world, "MuxWebhookFails", &["for ten minutes", "muxcli webhook test"]).await;
         })
         .remedy(async |world| {
             let receiver: Receiver = world.take();

@@ -90,6 +90,7 @@ fn features() -> Vec<Procedure> {
         muxcli(&["firewall set --to default --max-pending 20", "firewall settings --enforce true"]);
     vec![
         Procedure::new("Turn sending on", turn_sending_on),
+        Procedure::new("Restart an LND: the only paying node", restart_paying_lnd),
         Procedure::new("Add a webhook", add_webhook),
         Procedure::of_commands("Pause a webhook", muxcli(&["webhook pause 1"])),
         Procedure::of_commands("Resume a webhook", muxcli(&["webhook resume 1"])),
@@ -202,6 +203,13 @@ async fn turn_sending_on(world: &mut MonitoredCluster) {
     .await;
     let invoice = format!("--yes {}", ForeignInvoice::fresh(250_000).encode());
     enter(world, &replaced(&block("sending.md", "Turn sending on", 1), "lnbc…", &invoice)).await;
+}
+
+async fn restart_paying_lnd(world: &mut MonitoredCluster) {
+    enter(world, &muxcli(&["front-node disable alice --wait"])).await;
+    restart_lnd(world, ALICE).await;
+    enter(world, &muxcli(&["front-node enable alice"])).await;
+    wait_healthy(world, 2).await;
 }
 
 /// The receiver accepts every event, so it needs no secret.
