@@ -32,7 +32,7 @@ pub struct SetupOptions {
     /// Let the cluster pay through this LND, within a cap that the proxy enforces.
     #[arg(long, requires_all = ["per_payment", "per_day"])]
     pub(super) sending: bool,
-    /// The cap for one payment with its fee, such as 100000sat.
+    /// The cap for one payment with its fee limit, such as 110000sat.
     #[arg(long, value_name = "AMOUNT", requires = "sending", value_parser = satoshis)]
     pub(super) per_payment: Option<i64>,
     /// The cap for all payments in any 24 hours, with their fees.
