@@ -112,6 +112,13 @@ pub trait Consensus: Send + Sync + 'static {
         Err(Status::not_found(format!("there is no replica {target}")))
     }
 
+    /// Makes a TLS handshake with another member, and returns why it fails if a certificate or a clock is the cause.
+    /// Takes at most half a second.
+    #[doc(hidden)]
+    async fn test_handshake(&self, _target: ReplicaId) -> Option<HandshakeFailure> {
+        None
+    }
+
     /// Sets the handler of the calls that other replicas relay. Only the first handler is kept.
     fn set_relay_handler(&self, _handler: Weak<dyn RelayHandler>) {}
 
@@ -153,6 +160,20 @@ pub trait RelayHandler: Send + Sync + 'static {
     /// # Errors
     /// The call is invalid or cannot be carried out.
     async fn handle(&self, source: ReplicaId, call: Call) -> Result<RelayResponse, Status>;
+}
+
+/// The reason why two replicas refuse each other's certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub enum HandshakeFailure {
+    /// The named replica's certificate has expired.
+    Expired(ReplicaId),
+    /// The named replica's certificate is dated in the future.
+    NotValidYet(ReplicaId),
+    /// The named replica refuses the dates of a valid certificate.
+    WrongClock(ReplicaId),
+    /// The certificates are from different CAs.
+    OtherCa,
 }
 
 /// For each front node, the replica that is waiting to take over its stream and the time of that replica's last

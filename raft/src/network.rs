@@ -5,7 +5,7 @@
 //! snapshots and one for everything else. This module sets all deadlines, because openraft sets none.
 //!
 //! * `net`: the transport abstraction, which a simulation can replace. `tls_net`: its implementation over TCP and TLS.
-//! * `tls`: certificates and name checks.
+//! * `tls`: certificates, name checks, and the test that explains a failed handshake.
 //! * `peers`: outbound connections.
 //! * `peer_client`: openraft's client for one peer.
 //! * `append_stream`: the sending side of pipelined replication. `heartbeat_stream`: heartbeats over such a stream.
@@ -44,7 +44,7 @@ pub use net::{CallerId, PeerNetwork, TrafficClass};
 pub(crate) use participation::{ParticipationGate, ParticipationLevel};
 pub use partitions::Partitions;
 pub(crate) use peers::PeerConnections;
-pub(crate) use tls::{HANDSHAKE_TIMEOUT, TlsMaterial};
+pub(crate) use tls::{HANDSHAKE_TIMEOUT, HandshakeParties, TlsMaterial};
 pub(crate) use tls_net::TlsNet;
 pub(crate) use transport::{LeaderContact, RaftService};
 

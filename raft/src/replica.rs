@@ -46,14 +46,15 @@ mod upgrade;
 
 use crate::beat::Ticker;
 use crate::consensus::{
-    Committed, Consensus, ProposeError, RaftStatus, RelayHandler, StateCell, TakeoverRequests,
+    Committed, Consensus, HandshakeFailure, ProposeError, RaftStatus, RelayHandler, StateCell,
+    TakeoverRequests,
 };
 pub use crate::damage::blame;
 pub use crate::latch::FatalErrorLatch;
 use crate::log_chunk::LogChunk;
 use crate::machine::{Command, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView};
-use crate::network::{ConnectionLimiter, ParticipationLevel, ServerTls, TlsMaterial};
+use crate::network::{ConnectionLimiter, HandshakeParties, ParticipationLevel, ServerTls, TlsMaterial};
 use crate::snapshot::SnapshotDirectory;
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
 pub use config::{
@@ -382,6 +383,15 @@ impl Consensus for Replica {
 
     async fn relay(&self, target: ReplicaId, call: Call) -> Result<RelayResponse, tonic::Status> {
         relay::send(&self.core.local, target, call).await
+    }
+
+    async fn test_handshake(&self, target: ReplicaId) -> Option<HandshakeFailure> {
+        let local = &self.core.local;
+        let (tls, address) = (self.tls.as_ref()?, local.address_of(target)?);
+        let peer_slot = local.cell.read(|state| state.seat_of(target));
+        let has_quorum = local.status.borrow().quorum;
+        tls.test_handshake(HandshakeParties { own: local.id, peer: target, peer_slot, has_quorum }, &address)
+            .await
     }
 
     fn set_relay_handler(&self, handler: std::sync::Weak<dyn RelayHandler>) {

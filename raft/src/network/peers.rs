@@ -232,7 +232,15 @@ fn describe_error(status: &Status) -> String {
 /// words; a problem with this replica's certificate arrives as a TLS alert.
 fn meaning(reason: &str) -> Option<&'static str> {
     let known = [
-        ("CertificateExpired", "this replica's certificate (raft.tls_cert) has expired: issue a new one"),
+        (
+            "CertificateExpired",
+            "this replica's certificate (raft.tls_cert) has expired, or the other replica's clock is wrong: \
+             `muxcli doctor` says which",
+        ),
+        (
+            "not valid yet",
+            "this replica's clock is behind, or the other's certificate is dated in the future: check NTP",
+        ),
         ("expired", "the other replica's certificate (its raft.tls_cert) has expired: issue a new one"),
         ("alert: UnknownCA", OTHER_AUTHORITY),
         ("alert: DecryptError", OTHER_AUTHORITY),

@@ -1,3 +1,7 @@
+mod handshake;
+
+pub(crate) use handshake::HandshakeParties;
+
 use crate::text_file::read_pem;
 use crate::types::ReplicaId;
 use anyhow::anyhow;
