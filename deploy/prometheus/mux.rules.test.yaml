@@ -163,6 +163,20 @@ tests:
               runbook_url: deploy/runbooks/MuxNoQuorum.md
       - {eval_time: 45m, alertname: MuxNoQuorum, exp_alerts: *no_quorum}
 
+  - name: the warning about a certificate keeps firing after its expiry
+    interval: 1m
+    input_series:
+      - {series: 'mux_certificate_expiry_timestamp_seconds{job="mux",instance="mux-0",certificate="raft"}', values: '1800x70'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxCertificateEnds",certificate="raft",peer="1"}', values: '1x30 stale'}
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: MuxCertificateEnds
+        exp_alerts:
+          - exp_labels: {job: mux, certificate: raft, severity: warning}
+            exp_annotations:
+              summary: "mux: certificate raft expires within 14 days, or has expired"
+              runbook_url: deploy/runbooks/MuxCertificateEnds.md
+
   - name: resource limits, latency and errors
     interval: 1m
     input_series:

@@ -383,7 +383,7 @@ describe("a cluster's console", () => {
     await click(page, "Pay this invoice");
     await sees(page, "LND has confirmed every part.");
     await go(page, "overview");
-    await sees(page, `Replica ${first} is unreachable.`);
+    await sees(page, `replica ${first}, because it is unreachable.`);
     await sees(page, /Losing zone \w+ or \w+ would stop payments/);
     await click(page, `Kill replica ${6 - first - second}`);
     await sees(page, "No quorum.");

@@ -22,7 +22,7 @@ describe("the Overview under each of the demo's faults", () => {
   const FAULTS = {
     kill: {
       inject: () => act({ kill: 3 }),
-      alarm: "Replica 3 is unreachable.",
+      alarm: "replica 3, because it is unreachable.",
       figures: { "Replicas that can still fail": /^0$/ },
       async check(page) {
         await picture(page, /Replica 3 in west: Unreachable/);

@@ -180,8 +180,7 @@ async fn a_replica_that_misses_a_key_rotation_accepts_no_macaroon_but_settles_un
     world.cluster.restart_replica(2).unwrap();
     wait_until("doctor names the replica", || async {
         let report = world.try_cli(0, &["doctor"]).await.out;
-        (report.contains("Replica 3 lacks the credential key") && report.contains("keys deliver"))
-            .then_some(())
+        (report.contains("Replica 3 accepts no macaroon") && report.contains("keys deliver")).then_some(())
     })
     .await;
     wait_until("replica 3 leads", || async {

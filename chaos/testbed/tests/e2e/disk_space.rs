@@ -170,7 +170,7 @@ async fn an_application_that_creates_invoices_in_a_loop_is_stopped_and_the_other
     }
     let report = doctor(&world).await;
     assert!(
-        report.contains("have used their share: hostile.") && report.contains("it is full in"),
+        report.contains("have used their share (hostile)") && report.contains("it is full in"),
         "{report}"
     );
     assert!(world.cluster.replicas.iter_mut().all(|replica| replica.is_up()));
@@ -219,7 +219,7 @@ async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() 
 
     world.step("one small disk stops nothing");
     volumes.fill(1, 5 * MB).unwrap();
-    let has_noticed = || async { doctor(&world).await.contains("Replica 1 has less than 15%").then_some(()) };
+    let has_noticed = || async { doctor(&world).await.contains("Replica 1 may have to stop").then_some(()) };
     wait_until("doctor reports the disk", has_noticed).await;
     let (first, open) =
         (shop.add_invoice(keyed.clone()).await.unwrap(), shop.add_invoice(stored()).await.unwrap());

@@ -40,7 +40,7 @@ async fn replicas_that_lose_their_files_acknowledge_nothing_and_can_still_be_bac
     world.pay_settled(mux_testbed::payer::PaymentPlan::new("after the first loss", text, 1)).await;
     world.wait_state(paid, InvoiceState::Settled).await;
     let doctor = world.try_cli(0, &["doctor"]).await;
-    assert!(doctor.out.contains("files of replica 3 were deleted or replaced"), "{doctor:?}");
+    assert!(doctor.out.contains("Replica 3 has left the cluster, because its files"), "{doctor:?}");
     let outdated = world.try_cli(2, &save).await;
     assert!(outdated.err.contains("has later data"), "{outdated:?}");
 

@@ -237,9 +237,19 @@ impl Context {
     pub(super) fn guarantee_findings(&self) -> Vec<Finding> {
         let raise = |off: DisabledGuarantee| {
             let label = CAUSES.iter().find(|(cause, _)| *cause == off.cause).map_or("", |(_, label)| *label);
-            GUARANTEE_OFF.raise(off.summary).about(Label::Cause, label).remedy(off.remedy)
+            let is_rising = off.cause == Cause::FeatureLevel && self.may_level_rise();
+            GUARANTEE_OFF.raise(off.summary).about(Label::Cause, label).remedy(off.remedy).expected(is_rising)
         };
         self.disabled_guarantees().into_iter().map(raise).collect()
+    }
+
+    /// Returns whether a member may support a higher level, as in an upgrade, or while a new replica applies the log.
+    fn may_level_rise(&self) -> bool {
+        let current = self.read_cluster(|state| state.feature_level());
+        let members = self.consensus.status().borrow().members.clone();
+        members
+            .into_values()
+            .any(|member| member.program.is_none_or(|program| program.feature_level_max > current))
     }
 
     pub(super) fn hold_invoice_warnings(&self) -> impl Iterator<Item = String> {

@@ -9,8 +9,9 @@ use crate::handlers::context::Context;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1::RelayResponse;
 use mux_proto::mux::v1::{FirewallStatus, GetOverviewResponse};
+use mux_raft::consensus::HandshakeFailure;
 use mux_raft::members::MemberView;
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_replica::link::{FrontNodeView, Links};
 use muxd_replica::telemetry::recent;
 use std::collections::BTreeMap;
@@ -67,7 +68,8 @@ pub(in crate::handlers) async fn add_findings(
 ) -> Vec<Finding> {
     let mut views = context.running_links.get().map(Links::views).unwrap_or_default();
     views.sort_by(|one, other| one.alias.cmp(&other.alias));
-    let nodes = join_all(views.into_iter().map(|view| probe(view, firewalls))).await;
+    let nodes = join_all(views.into_iter().map(|view| probe(view, firewalls)));
+    let (nodes, handshakes) = tokio::join!(nodes, test_handshakes(context, reports));
     overview.checked_at_ms = context.wiring.clock.wall_ms();
     add_storage(overview, reports);
     context.note_backup(overview.last_backup_ms.unwrap_or(0));
@@ -75,7 +77,7 @@ pub(in crate::handlers) async fn add_findings(
     let mut restarting = context.alarm_history.lock().restarting(&overview.replicas, now);
     restarting.extend(members.iter().filter(|member| member.leaving).map(|member| member.id));
 
-    let facts = ClusterFacts { overview, reports, nodes, restarting };
+    let facts = ClusterFacts { overview, reports, nodes, restarting, handshakes };
     let mut all = Vec::new();
     for check in areas::ALL.iter().flat_map(|(_, checks)| *checks) {
         if let Check::Cluster(run) = check {
@@ -111,6 +113,14 @@ fn add_storage(overview: &mut GetOverviewResponse, reports: &Reports) {
         backup_times.push(report.and_then(|report| report.last_backup_ms));
     }
     overview.last_backup_ms = backups::latest(&backup_times);
+}
+
+async fn test_handshakes(context: &Context, reports: &Reports) -> BTreeMap<ReplicaId, HandshakeFailure> {
+    let mut silent: Vec<_> = context.consensus.status().borrow().members.keys().copied().collect();
+    silent.retain(|id| !reports.contains_key(id));
+    let tests: Vec<_> = silent.iter().map(|id| context.consensus.test_handshake(*id)).collect();
+    let failures = join_all(tests).await;
+    silent.into_iter().zip(failures).filter_map(|(id, failure)| Some((id, failure?))).collect()
 }
 
 async fn probe(view: FrontNodeView, firewalls: &BTreeMap<NodePubkey, FirewallStatus>) -> ProbedNode {

@@ -4,6 +4,7 @@ use super::finding::Finding;
 use crate::handlers::context::Context;
 use mux_proto::mux::raft::v1::RelayResponse;
 use mux_proto::mux::v1::{ChannelSlots, GetOverviewResponse};
+use mux_raft::consensus::HandshakeFailure;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_replica::link::JournalView;
 use muxd_replica::telemetry::recent::{MetricValues, REPLAYED};
@@ -25,8 +26,6 @@ pub(super) enum Condition {
     Below(f64),
     /// The counter rose in the last ten minutes.
     Rose,
-    /// The value is a Unix time less than this many seconds from now.
-    Within(f64),
     /// The value exceeds this share of another metric with the same label, which is not 0.
     ShareOf(&'static str, f64),
 }
@@ -54,7 +53,6 @@ impl ReplicaFacts {
                         Some(earlier) => value > earlier,
                         None => value > 0.0 && *metric != REPLAYED,
                     },
-                    Condition::Within(seconds) => value - self.now_ms as f64 / 1_000.0 < seconds,
                     Condition::ShareOf(whole, share) => {
                         self.now.get(whole, label).is_some_and(|whole| whole > 0.0 && value > share * whole)
                     }
@@ -77,6 +75,8 @@ pub(super) struct ClusterFacts<'a> {
     pub(super) nodes: Vec<ProbedNode>,
     /// The replicas that were drained or shut down, and have not been ready since.
     pub(super) restarting: BTreeSet<ReplicaId>,
+    /// The replicas without a report to which a certificate or a clock prevents a connection.
+    pub(super) handshakes: BTreeMap<ReplicaId, HandshakeFailure>,
 }
 
 /// What the called replica knows about one front node.

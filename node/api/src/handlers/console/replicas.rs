@@ -45,7 +45,8 @@ impl Context {
     pub(super) fn report_call(&self, last_backup_ms: u64) -> Call {
         let id = self.consensus.status().borrow().id;
         let stopping = self.alarm_history.lock().is_stopped(id);
-        Call::Report(ReportRequest { last_backup_ms, stopping, ..Default::default() })
+        let lacks_quorum = !self.consensus.status().borrow().quorum;
+        Call::Report(ReportRequest { last_backup_ms, stopping, lacks_quorum, ..Default::default() })
     }
 
     /// Tells the reachable replicas that this one is shutting down, so that they expect its absence.
@@ -108,7 +109,10 @@ impl RelayHandler for Context {
             Call::Report(request) => {
                 self.note_backup(request.last_backup_ms);
                 response.last_backup_ms = self.last_backup_ms();
-                self.alarm_history.lock().heard(source, request.stopping, self.wiring.clock.monotonic());
+                // A replica that has moved can call before the others have its new address.
+                if request.stopping || !request.lacks_quorum {
+                    self.alarm_history.lock().heard(source, request.stopping, self.wiring.clock.monotonic());
+                }
                 alarms::add_own_findings(self, &mut response);
                 response.applied_index = Some(self.read_cluster(|state| state.applied().index));
                 response.links = link_reports(self);

@@ -55,7 +55,8 @@ impl Report {
         // The others may not know of such a replica, for example after its removal.
         if overviews.iter().any(|one| one.quorum) && overviews.iter().any(|one| !one.quorum) {
             let finding = NO_QUORUM.raise("A listed replica has no quorum, although another has one.".into());
-            let remedy = "Run `muxcli status` with each address to find it. Repair its network, or stop sending clients to it.";
+            let remedy =
+                "Run `muxcli status` with each address to find it, and follow the remedy that it gives.";
             report.findings.push(finding.remedy(remedy).critical(false));
         }
         let best = overviews

@@ -63,7 +63,10 @@ fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64) -> Option<Finding>
     };
     let age_ms = now_ms.saturating_sub(if backup_ms == 0 { since_ms } else { backup_ms });
     if age_ms > AGE_MAX_MS {
-        let summary = format!("No verified backup has been recorded for {} hours.", age_ms / HOUR_MS);
+        let summary = format!(
+            "A restore may lack recent records, because no verified backup has been recorded for {} hours.",
+            age_ms / HOUR_MS
+        );
         return Some(BACKUP_OLD.raise(summary));
     }
     (backup_ms == 0).then(absent)
@@ -71,20 +74,19 @@ fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64) -> Option<Finding>
 
 /// A new cluster raises no alarm for a day, but it has not passed the check either.
 pub(in crate::handlers::alarms) fn absent() -> Finding {
-    BACKUP_ABSENT.raise("No verified backup has been recorded yet.".into())
+    BACKUP_ABSENT
+        .raise("A restore may be impossible, because no verified backup has been recorded yet.".into())
 }
 
 pub(in crate::handlers) fn of_restore(state: &State) -> Option<Finding> {
     if let Some(gap) = state.unaccepted_gaps().first() {
         let first = describe_gap(&state.calendar().dated_gap(gap));
-        let summary = format!(
-            "The restore may lack payments, so subscribers cannot resume and earlier invoices are refused ({first})."
-        );
-        return Some(RESTORE_INCOMPLETE.raise(summary).critical(true));
+        let summary = "Subscribers cannot resume and earlier invoices are refused, because the restore may lack payments.";
+        return Some(RESTORE_INCOMPLETE.raise(summary.into()).detail(&first).critical(true));
     }
     let proxy = state.awaited_proxies().pop_first()?;
     let summary = format!(
-        "The earlier cluster may have settled invoices through the proxy at {proxy}, so their payments wait."
+        "The payments of some invoices wait, because the earlier cluster may have settled them through the proxy at {proxy}."
     );
     let remedy = "Start that proxy and its node. If they are lost for good, run `muxcli restore accept`.";
     Some(RESTORE_INCOMPLETE.raise(summary).remedy(remedy).critical(true))

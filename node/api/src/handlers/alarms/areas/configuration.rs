@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 entries! {
     ZONE_MAJORITY = Entry::warning("MuxZoneMajority", &[Area::Zones], "Move a replica to another zone.")
+        .needs(&[Need::Quorum])
         .alert(5 * MINUTE, &[Label::Zone], "{job}: zone {zone} holds a majority of the voters, so losing it would stop the cluster")
         .old_query(
             "max by (job, namespace, zone) (mux_zone_voters
@@ -24,7 +25,7 @@ entries! {
     CONFIGURATION_DIFFERS = Entry::warning(
         "MuxConfigurationDiffers",
         &[Area::Configuration],
-        "Compare `muxd check-config --print-config` on these replicas. Make the key equal, or remove it everywhere.",
+        "Make the key equal on all replicas. `muxd check-config --print-config` shows its value and its source.",
     )
     .needs(&[Need::Reports])
     .alert(15 * MINUTE, &[Label::Setting], "{job}: {key} differs between the replicas; muxcli status names them");
@@ -40,7 +41,7 @@ entries! {
 
 pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|_, facts| of_zones(facts.overview)),
-    Check::Cluster(|_, facts| of_versions(facts.overview)),
+    Check::Cluster(|context, _| of_versions(context)),
     Check::Cluster(|_, facts| of_settings(facts.reports)),
     Check::Replica(|context, _| of_records(context)),
 ];
@@ -48,12 +49,17 @@ pub(super) const CHECKS: &[Check] = &[
 fn of_zones(cluster: &GetOverviewResponse) -> Vec<Finding> {
     let voters: Vec<_> = cluster.replicas.iter().filter(|replica| replica.voter).collect();
     let mut found = Vec::new();
+    // A single voter has a finding of its own, which no zone changes.
+    if voters.len() == 1 {
+        return found;
+    }
     for zone in voters.iter().map(|replica| replica.zone.as_str()).collect::<BTreeSet<_>>() {
         let in_zone = voters.iter().filter(|replica| replica.zone == zone).count();
         if zone.is_empty() {
-            let summary = "Not every voter has a known zone, so the effect of losing a zone was not checked.";
+            let summary =
+                "The effect of losing a zone was not checked, because not every voter has a known zone.";
             found.push(ZONES_UNSET.raise(summary.into()));
-        } else if voters.len() > 1 && in_zone * 2 > voters.len() {
+        } else if in_zone * 2 > voters.len() {
             let summary = format!(
                 "Losing zone {zone} would stop the cluster, because it holds a majority of the voters."
             );
@@ -63,14 +69,17 @@ fn of_zones(cluster: &GetOverviewResponse) -> Vec<Finding> {
     found
 }
 
-fn of_versions(cluster: &GetOverviewResponse) -> Vec<Finding> {
-    let versions: BTreeSet<_> = cluster.replicas.iter().map(|replica| replica.version.as_str()).collect();
-    let differ = versions.iter().filter(|version| !version.is_empty()).count() > 1;
+/// Two builds with the same version number differ if they support different feature levels.
+fn of_versions(context: &Context) -> Vec<Finding> {
+    let members = context.consensus.status().borrow().members.clone();
+    let versions: Vec<_> = members.into_values().filter_map(|member| member.program).collect();
+    let differ = versions.iter().any(|version| Some(version) != versions.first());
     let summary = "New features and checks are off, because the replicas run different versions.";
     Vec::from_iter(differ.then(|| VERSIONS_DIFFER.raise(summary.into()).expected(true)))
 }
 
-/// Compares only replicas that have applied the same definition from the Raft log.
+/// Compares only replicas that have applied the same definition from the Raft log. Every change begins with a difference,
+/// so each is expected at first.
 fn of_settings(reports: &Reports) -> Vec<Finding> {
     let mut keys: BTreeMap<(&str, u64), BTreeMap<u64, Vec<ReplicaId>>> = BTreeMap::new();
     for (id, report) in reports {
@@ -85,16 +94,20 @@ fn of_settings(reports: &Reports) -> Vec<Finding> {
         let list =
             |group: &Vec<ReplicaId>| group.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let groups: Vec<_> = groups.iter().map(list).collect();
-        let summary = format!("{key} has one value on replica {}.", groups.join(" and another on replica "));
-        CONFIGURATION_DIFFERS.raise(summary).about(Label::Setting, key)
+        let summary = format!(
+            "The replicas behave differently, because {key} has one value on replica {}.",
+            groups.join(" and another on replica ")
+        );
+        CONFIGURATION_DIFFERS.raise(summary).about(Label::Setting, key).expected(true)
     };
     keys.into_iter().filter(|(_, values)| values.len() > 1).map(describe).collect()
 }
 
 fn of_records(context: &Context) -> Vec<Finding> {
     let raise = |key: &String| {
-        DEFINITION_REJECTED
-            .raise(format!("The record {key} in the Raft log has a wrong MAC, so it is ignored."))
+        DEFINITION_REJECTED.raise(format!(
+            "The replicas ignore the record {key} in the Raft log, because it has a wrong MAC."
+        ))
     };
     context.read_cluster(|state| context.definition.at(state)).rejected.iter().map(raise).collect()
 }
@@ -121,6 +134,7 @@ mod tests {
         ];
         let summaries: Vec<_> =
             of_settings(&Reports::from(reports)).into_iter().map(|found| found.alarm.summary).collect();
-        assert_eq!(summaries, ["webhooks.allow has one value on replica 1, 3 and another on replica 2."]);
+        let cause = "because webhooks.allow has one value on replica 1, 3 and another on replica 2.";
+        assert!(summaries.len() == 1 && summaries[0].ends_with(cause), "{summaries:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Disk space and lost files.
+//! Disk space, file descriptors and lost files.
 
 use super::guarantees::GUARANTEE_OFF;
 use super::*;
@@ -35,19 +35,24 @@ entries! {
              {{ with printf `mux_disk_full_in_seconds{job=%q,namespace=%q,instance=%q} < Inf` $labels.job $labels.namespace \
              $labels.instance | query }}, which lasts {{ . | first | value | humanizeDuration }} at the current rate{{ end }}{{ end }}",
         )
-        .query(
-            r#"label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")
-            or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")"#,
-        )
+        .query(r#"label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")"#)
         .old_query(
             r#"label_replace(mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
-            "what", "disk", "", "")"#,
+            "what", "disk", "", "")
+            or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")"#,
         );
 }
 
 pub(super) const CHECKS: &[Check] = &[
     Check::Replica(|_, facts| {
         Vec::from_iter(of_replica(facts.id, &facts.now).map(|one| one.about_replica(facts.id)))
+    }),
+    Check::Metric("process_open_fds", Condition::ShareOf("process_max_fds", 0.8), |_, id| {
+        let summary = format!(
+            "Replica {id} may refuse connections or have to stop, because it has less than 20% of its file descriptors left."
+        );
+        let remedy = "Raise the limit with LimitNOFILE in the systemd unit or in the container runtime, and restart the replica.";
+        ROOM_ENDS.raise(summary).about_replica(id).about(Label::What, "file descriptors").remedy(remedy)
     }),
     Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_cluster))),
 ];
@@ -62,11 +67,12 @@ pub(in crate::handlers::alarms) fn free_and_size(now: &MetricValues) -> Option<(
 fn of_replica(id: ReplicaId, now: &MetricValues) -> Option<Finding> {
     if now.get("mux_data_files_lost", "").is_some_and(|lost| lost > 0.0) {
         let summary =
-            format!("The files of replica {id} were deleted or replaced, so it has left the cluster.");
+            format!("Replica {id} has left the cluster, because its files were deleted or replaced.");
         return Some(DATA_LOST.raise(summary));
     }
     if now.get("mux_disk_reserve_bytes", "") == Some(0.0) {
-        let summary = format!("Replica {id} cannot measure its free disk space, so it keeps no reserve.");
+        let summary =
+            format!("Replica {id} keeps no reserve of disk space, because it cannot measure the free space.");
         let remedy = "Its log output gives the reason. Use a file system that reports its size.";
         return Some(GUARANTEE_OFF.raise(summary).about(Label::Cause, "no_disk_reserve").remedy(remedy));
     }
@@ -88,7 +94,8 @@ fn of_replica(id: ReplicaId, now: &MetricValues) -> Option<Finding> {
         Some(_) => " It is not filling up at present.".to_owned(),
         None => String::new(),
     };
-    Some(ROOM_ENDS.raise(format!("Replica {id} has {left}.{forecast}")).about(Label::What, "disk"))
+    let summary = format!("Replica {id} may have to stop, because it has {left}.{forecast}");
+    Some(ROOM_ENDS.raise(summary).about(Label::What, "disk"))
 }
 
 fn rounded(seconds: f64) -> String {
@@ -108,12 +115,12 @@ fn of_cluster(state: &State) -> Option<Finding> {
             if names.is_empty() {
                 return None;
             }
-            format!("new work from the applications that have used their share: {names}")
+            format!("new work from the applications that have used their share ({names})")
         }
         DiskStage::NoRecords => "stored invoices, offers and outgoing payments".to_owned(),
         DiskStage::NoPayments => "all new invoices, offers and payments".to_owned(),
     };
-    let summary = format!("Disk space is low, so the cluster refuses {refused}.");
+    let summary = format!("The cluster refuses {refused}, because disk space is low.");
     Some(DISK_RESERVE.raise(summary).critical(state.disk_stage() > DiskStage::Shares))
 }
 
@@ -133,11 +140,22 @@ mod tests {
         assert_eq!(summary(900, 9_000_000, "60"), "");
         assert_eq!(
             summary(100, 9_000_000, "10900"),
-            "Replica 2 has less than 15% of its disk left. At the current rate, it is full in 3 hours."
+            "Replica 2 may have to stop, because it has less than 15% of its disk left. At the current rate, it is full in \
+             3 hours."
         );
         assert_eq!(
             summary(900, 4_200_000, "inf"),
-            "Replica 2 has only 4 MiB of disk space left for new work. It is not filling up at present."
+            "Replica 2 may have to stop, because it has only 4 MiB of disk space left for new work. It is not filling up \
+             at present."
         );
+    }
+
+    #[test]
+    fn a_replica_that_uses_over_four_fifths_of_its_file_descriptors_raises_room_ends() {
+        for (open, count) in [(790, 0), (810, 1)] {
+            let now = MetricValues::parse(&format!("process_open_fds {open}\nprocess_max_fds 1000\n"));
+            let found = ReplicaFacts { now, ..Default::default() }.check_metrics(CHECKS);
+            assert_eq!(found.iter().filter(|one| one.is(&ROOM_ENDS)).count(), count, "{open}");
+        }
     }
 }

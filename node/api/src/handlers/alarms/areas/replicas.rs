@@ -1,6 +1,10 @@
-//! The quorum, and the health of each replica.
+//! The quorum, the fault tolerance, and the health of each replica.
 
+use super::certificates::RENEW_ALL;
+use super::clocks::CORRECT_CLOCK;
 use super::*;
+use mux_proto::mux::v1::ReplicaOverview;
+use mux_raft::consensus::HandshakeFailure;
 
 entries! {
     // The query's second clause fires if replicas reported metrics within the last hour, but none does now.
@@ -22,6 +26,22 @@ entries! {
         "sum by (job, namespace) (mux_ready) < (max by (job, namespace) (mux_raft_members)
         or 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries)))",
     );
+
+    NO_FAULT_TOLERANCE = Entry::warning(
+        "MuxNoFaultTolerance",
+        &[Area::Replicas, Area::Zones],
+        "Add replicas with `muxd add-replica` and `muxcli member add`. If you want no more, list the present ones in \
+         `muxcli member want`.",
+    )
+    .alert(HOUR, &[], "{job}: the restored cluster has fewer than three voters, so one failure would stop it");
+
+    FAULT_TOLERANCE_ABSENT = Entry::unchecked(
+        "MuxFaultToleranceAbsent",
+        &[Area::Replicas, Area::Zones],
+        &[],
+        "If the cluster must survive a failure, add replicas until it has three.",
+    )
+    .optional();
 
     STATE_DIFFERS = Entry::critical(
         "MuxStateDiffers",
@@ -104,7 +124,14 @@ entries! {
 }
 
 pub(super) const CHECKS: &[Check] = &[
-    Check::Cluster(|_, facts| of_cluster(facts)),
+    Check::Cluster(of_quorum),
+    Check::Cluster(|context, facts| {
+        let voters = facts.overview.replicas.iter().filter(|replica| replica.voter).count();
+        let (is_restored, desired) =
+            context.read_cluster(|state| (state.restored().is_some(), state.wanted().len()));
+        Vec::from_iter(of_voters(voters, is_restored, desired))
+    }),
+    Check::Cluster(of_members),
     Check::Metric("mux_state_differs", Condition::Above(0.0), |peer, _| {
         let summary = format!("The leader ordered replica {peer} to stop, because its state has diverged.");
         STATE_DIFFERS.raise(summary).about(Label::Replica, peer)
@@ -116,50 +143,134 @@ pub(super) const CHECKS: &[Check] = &[
     }),
 ];
 
-fn of_cluster(facts: &ClusterFacts<'_>) -> Vec<Finding> {
-    let mut found = Vec::new();
-    if !facts.overview.quorum {
-        found.push(NO_QUORUM.raise("This replica cannot decide payments, because it has no quorum.".into()));
-        let summary =
-            "Clocks, front nodes, liquidity, payments and webhooks cannot be checked without a quorum.";
-        found.push(CLUSTER_UNCHECKED.raise(summary.into()));
+/// Returns whether this replica has not joined the cluster yet, or is being removed from it.
+fn is_outside(context: &Context, facts: &ClusterFacts<'_>) -> bool {
+    let id = context.consensus.status().borrow().id;
+    facts.overview.replicas.is_empty() || context.read_cluster(|state| state.retired_replicas().contains(&id))
+}
+
+fn of_quorum(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
+    if facts.overview.quorum {
+        return Vec::new();
     }
+    let raise =
+        |cause: &str| NO_QUORUM.raise(format!("This replica cannot decide payments, because {cause}."));
+    let waits = context.consensus.status().borrow().waits.clone().unwrap_or_default();
+    let finding = if context.consensus.lost_files().is_some() {
+        raise("it has lost its files").remedy("Do not stop it yet, and follow the remedy of MuxDataLost.")
+    } else if let Some(reason) = context.consensus.suspension() {
+        raise(&reason).remedy("If two clusters use the node, stop the one that you do not want.")
+    } else if let Some(failure) = facts.handshakes.values().min() {
+        let (cause, remedy) = explain(*failure);
+        raise(&format!("it has no quorum: {cause}")).remedy(remedy)
+    } else if is_outside(context, facts) {
+        let remedy = "If it is new, start the other replicas, or add it with `muxcli member add`.";
+        raise("it is not a member of a cluster").remedy(remedy).detail(&waits).expected(true)
+    } else {
+        raise("it has no quorum").detail(&waits)
+    };
+    let summary = "Clocks, front nodes, liquidity, payments and webhooks cannot be checked without a quorum.";
+    vec![finding, CLUSTER_UNCHECKED.raise(summary.into())]
+}
+
+fn of_members(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
+    let (mut found, is_outside) = (Vec::new(), is_outside(context, facts));
     for replica in &facts.overview.replicas {
         let id = replica.id;
         if !replica.ready {
-            let state = if replica.reachable { "not ready" } else { "unreachable" };
-            let finding = REPLICA_MISSING.raise(format!("Replica {id} is {state}.")).about_replica(id);
-            found.push(finding.expected(facts.restarting.contains(&id)));
+            let is_routine = is_outside || facts.restarting.contains(&id);
+            found.push(missing(replica, facts.handshakes.get(&id).copied(), is_routine).about_replica(id));
         }
         // Every complete report has the free disk space.
         if replica.disk_free_bytes.is_none() {
-            let summary =
-                format!("Replica {id} sent no complete report on its disk, certificates and permissions.");
+            let summary = format!(
+                "The disk, certificates and permissions of replica {id} were not checked, because it sent no complete \
+                 report."
+            );
             found.push(REPLICA_UNCHECKED.raise(summary).about_replica(id));
         }
     }
     found
 }
 
+/// A failed handshake shows that the replica runs again, so no restart explains it.
+fn missing(replica: &ReplicaOverview, handshake: Option<HandshakeFailure>, is_routine: bool) -> Finding {
+    let id = replica.id;
+    if let Some((cause, remedy)) = handshake.map(explain) {
+        let summary = format!("This replica cannot connect to replica {id}, because {cause}.");
+        return REPLICA_MISSING.raise(summary).remedy(remedy);
+    }
+    let state = if replica.reachable { "catching up or shutting down" } else { "unreachable" };
+    let is_joining = replica.reachable && !replica.voter;
+    let summary = format!("The cluster cannot rely on replica {id}, because it is {state}.");
+    REPLICA_MISSING.raise(summary).expected(is_routine || is_joining)
+}
+
+/// Returns the cause and the remedy.
+fn explain(failure: HandshakeFailure) -> (String, &'static str) {
+    match failure {
+        HandshakeFailure::Expired(id) => {
+            (format!("the Raft certificate of replica {id} has expired"), RENEW_ALL)
+        }
+        HandshakeFailure::NotValidYet(id) => (
+            format!("the Raft certificate of replica {id} is not valid yet"),
+            "Correct the clock of the machine that issued the certificate, and issue it again.",
+        ),
+        HandshakeFailure::WrongClock(id) => (format!("the clock of replica {id} is wrong"), CORRECT_CLOCK),
+        HandshakeFailure::OtherCa => (
+            "the replicas' Raft certificates are from different CAs".to_owned(),
+            "Give every replica the same raft.tls_ca, and a raft.tls_cert from that CA.",
+        ),
+    }
+}
+
+/// An operator chose the size of any cluster but a restored one. A restore also clears the desired members.
+fn of_voters(voters: usize, is_restored: bool, desired: usize) -> Option<Finding> {
+    let size = match voters {
+        1 => "one voter",
+        2 => "two voters",
+        _ => return None,
+    };
+    let effect = "The loss of a single replica would stop the cluster";
+    Some(if is_restored && desired != voters {
+        NO_FAULT_TOLERANCE.raise(format!("{effect}, because it was restored and has only {size}."))
+    } else {
+        FAULT_TOLERANCE_ABSENT.raise(format!("{effect}, because it has only {size}."))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_proto::mux::v1::ReplicaOverview;
 
     #[test]
-    fn a_missing_replica_is_expected_only_if_it_is_restarting() {
-        let replicas =
-            [1, 2].map(|id| ReplicaOverview { id, disk_free_bytes: Some(1), ..Default::default() });
-        let overview = GetOverviewResponse { quorum: true, replicas: replicas.into(), ..Default::default() };
-        let reports = Reports::new();
-        let facts = ClusterFacts {
-            overview: &overview,
-            reports: &reports,
-            nodes: Vec::new(),
-            restarting: [2].into(),
-        };
-        let found: Vec<_> =
-            of_cluster(&facts).iter().map(|one| (one.is(&REPLICA_MISSING), one.alarm.expected)).collect();
-        assert_eq!(found, [(true, false), (true, true)]);
+    fn a_missing_replica_is_expected_only_if_it_is_restarting_or_joining_and_no_handshake_fails() {
+        for (voter, reachable, handshake, is_routine, is_expected) in [
+            (true, false, None, false, false),
+            (true, true, None, false, false),
+            (true, false, None, true, true),
+            (true, false, Some(HandshakeFailure::WrongClock(2)), true, false),
+            (false, true, None, false, true),
+            (false, false, None, false, false),
+        ] {
+            let replica = ReplicaOverview { id: 2, voter, reachable, ..Default::default() };
+            let found = missing(&replica, handshake, is_routine);
+            assert_eq!(found.alarm.expected, is_expected, "{replica:?} {handshake:?} {is_routine}");
+        }
+    }
+
+    #[test]
+    fn too_few_voters_are_always_reported_but_a_warning_only_if_a_restore_has_left_them() {
+        for (voters, is_restored, desired, name) in [
+            (1, true, 0, "MuxNoFaultTolerance"),
+            (2, true, 3, "MuxNoFaultTolerance"),
+            (1, true, 1, "MuxFaultToleranceAbsent"),
+            (1, false, 0, "MuxFaultToleranceAbsent"),
+            (2, false, 3, "MuxFaultToleranceAbsent"),
+            (3, true, 0, ""),
+        ] {
+            let found = of_voters(voters, is_restored, desired).map(|found| found.alarm.name);
+            assert_eq!(found.unwrap_or_default(), name, "{voters} {is_restored} {desired}");
+        }
     }
 }
