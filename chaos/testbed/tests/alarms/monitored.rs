@@ -68,6 +68,11 @@ impl MonitoredCluster {
         self.prometheus.update_targets(&self.world.cluster);
     }
 
+    /// Makes Prometheus drop the metrics whose names match, and no others.
+    pub(crate) fn drop_metrics(&mut self, pattern: &str) {
+        self.prometheus.drop_metrics(pattern);
+    }
+
     /// Waits until Prometheus has scraped every replica and proxy that runs.
     pub(crate) async fn wait_scraped(&self) {
         Box::pin(self.prometheus.wait_scraped(&self.world.cluster)).await;

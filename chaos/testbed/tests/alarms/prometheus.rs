@@ -60,7 +60,7 @@ fn seconds(range: &str) -> Option<u64> {
 pub(crate) struct Prometheus {
     pub(crate) address: SocketAddr,
     dir: PathBuf,
-    _process: Process,
+    process: Process,
 }
 
 impl Prometheus {
@@ -89,11 +89,20 @@ impl Prometheus {
         let wrapper = ["setpriv", "--pdeathsig", "KILL"].map(OsString::from);
         let logs = cluster.dir().join("logs");
         let process = Process::start_in(&wrapper, "prometheus", &Executable::at(program), &flags, &logs);
-        Self { address, dir, _process: process.unwrap() }
+        Self { address, dir, process: process.unwrap() }
     }
 
     pub(crate) fn update_targets(&self, cluster: &Cluster) {
         write_targets(&self.dir, cluster);
+    }
+
+    pub(crate) fn drop_metrics(&mut self, pattern: &str) {
+        let path = self.dir.join("prometheus.yml");
+        let mut config: Value = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
+        config["scrape_configs"][0]["metric_relabel_configs"] =
+            json!([{ "source_labels": ["__name__"], "regex": pattern, "action": "drop" }]);
+        fs::write(path, config.to_string()).unwrap();
+        self.process.hang_up().unwrap();
     }
 
     /// Waits for two scrapes of each process that runs. The rules have then seen the first.

@@ -1,54 +1,48 @@
 //! Replicas, zones, clocks, versions, configuration, certificates, disks and backups.
 
+mod backups;
+mod certificates;
+mod clocks;
+mod configuration;
+mod disks;
+mod members;
+mod monitoring;
+mod steps;
+
 use crate::case::Case;
+use backups::*;
+use certificates::*;
+use clocks::*;
+use configuration::*;
+use disks::*;
+use members::*;
+use monitoring::*;
 
 rows![
     two_killed_replicas_of_three_raise_no_quorum,
     a_killed_replica_raises_replica_missing,
+    a_corrupted_state_raises_state_differs,
+    a_restore_of_three_replicas_into_one_raises_no_fault_tolerance,
+    a_log_file_on_a_full_disk_raises_log_lines_dropped,
+    a_prometheus_that_drops_the_alarm_metrics_raises_checks_stopped,
+    lookups_without_a_quorum_raise_api_fails,
+    an_election_every_second_raises_slow,
+    a_wrong_address_raises_api_unreachable,
+    two_voters_of_three_in_one_zone_raise_zone_majority,
+    an_unfinished_upgrade_raises_versions_differ,
+    a_key_in_only_one_file_raises_configuration_differs,
+    a_backup_from_before_a_key_rotation_raises_definition_rejected,
+    a_clock_that_is_a_minute_ahead_raises_clock_wrong,
+    a_clock_that_is_three_days_behind_raises_clock_wrong_on_both_sides,
+    a_clock_that_no_front_node_confirms_raises_time_wrong,
     a_raft_certificate_with_a_week_left_raises_certificate_ends,
+    expired_raft_certificates_raise_certificate_expired_also_after_a_restart,
     an_invalid_certificate_file_raises_reload_fails,
+    a_missed_key_rotation_raises_credential_key_missing,
+    a_replaced_archive_raises_data_lost,
+    a_full_small_volume_raises_disk_reserve,
+    a_small_volume_with_a_seventh_left_raises_room_ends,
+    few_file_descriptors_on_a_small_volume_raise_room_ends,
+    a_day_without_a_backup_raises_backup_old,
+    a_restore_without_journals_raises_restore_incomplete,
 ];
-
-fn two_killed_replicas_of_three_raise_no_quorum() -> Case {
-    Case::new("MuxNoQuorum")
-        .options(|options| options.replicas = 3)
-        .cause(async |world| world.kill_replicas(&[1, 2]).await)
-        .also(&["MuxReplicaMissing", "MuxNoStream"])
-        .check(async |world| {
-            let status = world.cli(0, &["status"]).await;
-            let alice = status.lines().find(|line| line.starts_with("alice")).unwrap();
-            assert!(!alice.split_whitespace().any(|word| word == "yes"), "alice seems healthy:\n{status}");
-        })
-        .remedy(async |world| world.start_replicas(&[1, 2]))
-}
-
-fn a_killed_replica_raises_replica_missing() -> Case {
-    Case::new("MuxReplicaMissing")
-        .options(|options| options.replicas = 3)
-        .cause(async |world| world.kill_replicas(&[2]).await)
-        .remedy(async |world| world.start_replicas(&[2]))
-}
-
-fn a_raft_certificate_with_a_week_left_raises_certificate_ends() -> Case {
-    Case::new("MuxCertificateEnds")
-        .cause(async |world| {
-            let certificate = world.raft_certificate(0, -1..7);
-            world.replace_file(0, "raft.pem", &certificate);
-        })
-        .remedy(async |world| {
-            world.cli(0, &["certificates", "renew", "--dir", &world.cluster_dir()]).await;
-        })
-}
-
-fn an_invalid_certificate_file_raises_reload_fails() -> Case {
-    Case::new("MuxReloadFails")
-        .cause(async |world| {
-            let valid = world.replace_file(0, "raft.pem", "no certificate");
-            world.keep(valid);
-        })
-        .remedy(async |world| {
-            let valid: String = world.take();
-            world.replace_file(0, "raft.pem", &valid);
-        })
-        .remembered()
-}
