@@ -195,7 +195,7 @@ fn a_payment_that_is_held_for_an_hour_raises_payment_stuck() -> Case {
 fn a_restore_raises_sending_needs_reconciliation() -> Case {
     paying("MuxSendingNeedsReconciliation")
         .prepare(async |world| grant(world, LIMITS).await)
-        .standing(&["MuxJournalGap", "MuxJournalNeedsBackup"])
+        .standing(&["MuxJournalGap", "MuxJournalNeedsBackup", "MuxNoFaultTolerance"])
         .cause(async |world| {
             let backup = world.covering_backup().await;
             world.cluster.lose_replicas().await.unwrap();
