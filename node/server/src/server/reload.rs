@@ -14,7 +14,7 @@ use muxd_replica::joined::reference::file_of;
 use muxd_replica::telemetry::{CertificateFile, ExpiryMonitor};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,6 +48,10 @@ pub(super) struct Reloader {
     targets: ReloadTargets,
     /// The latest digest of each set of files, valid or not.
     seen: BTreeMap<String, [u8; 32]>,
+    /// The sets of files whose latest change could not be loaded.
+    refused: BTreeSet<String>,
+    /// The sets of files that the latest check compared with `seen`. Lacks those of a removed front node.
+    compared: BTreeSet<String>,
     expiries: ExpiryMonitor,
     expiries_at: Option<Instant>,
     /// The certificates whose expiry was last recorded.
@@ -56,7 +60,10 @@ pub(super) struct Reloader {
 
 impl FileCheck for Reloader {
     fn look(&mut self) {
+        self.compared.clear();
         let reloaded = self.reload();
+        let failing = self.refused.intersection(&self.compared).count();
+        metrics::gauge!("mux_reload_failing_files").set(failing as f64);
         let ending = (self.targets.ending)();
         // The list of monitored certificates can change without any file changing: front nodes are added and removed,
         // and some have their certificates in the Raft log.
@@ -82,6 +89,8 @@ impl Reloader {
         Self {
             targets,
             seen: BTreeMap::new(),
+            refused: BTreeSet::new(),
+            compared: BTreeSet::new(),
             expiries: ExpiryMonitor::default(),
             expiries_at: None,
             ending: Vec::new(),
@@ -108,7 +117,7 @@ impl Reloader {
         match replaced {
             // The first check most likely sees the files that were loaded at startup, so do not log a reload.
             Ok(()) if first => true,
-            outcome => report("api", outcome),
+            outcome => self.report("api", outcome),
         }
     }
 
@@ -124,13 +133,12 @@ impl Reloader {
 
     fn note(&mut self, what: &str, outcome: anyhow::Result<bool>) -> bool {
         match outcome {
-            Ok(false) => {
+            Ok(is_new) => {
                 self.seen.remove(what);
-                false
+                is_new && self.report(what, Ok(()))
             }
-            Ok(true) => report(what, Ok(())),
             // Log each distinct error once, not at every check.
-            Err(why) => self.has_changed(what, &digest_of_error(&why)) && report(what, Err(why)),
+            Err(why) => self.has_changed(what, &digest_of_error(&why)) && self.report(what, Err(why)),
         }
     }
 
@@ -167,30 +175,33 @@ impl Reloader {
         let first = !self.seen.contains_key(what);
         // Do not report on the first check, which has no earlier digest to compare with. The link itself reports a file
         // that is invalid at startup.
-        self.has_changed(what, &digest) && !first && report(what, read.map(drop))
+        self.has_changed(what, &digest) && !first && self.report(what, read.map(drop))
     }
 
     fn has_changed(&mut self, what: &str, digest: &[u8; 32]) -> bool {
+        self.compared.insert(what.to_owned());
         self.seen.insert(what.to_owned(), *digest).as_ref() != Some(digest)
     }
-}
 
-fn report(what: &str, outcome: anyhow::Result<()>) -> bool {
-    match outcome {
-        Ok(()) => {
-            tracing::info!(what, "file reloaded: new connections use it");
-            metrics::counter!("mux_reloads_total").increment(1);
-            true
-        }
-        Err(why) => {
-            let why = format!("{why:#}");
-            tracing::error!(
-                what,
-                why,
-                "file cannot be reloaded: the previous version stays in use; correct the file"
-            );
-            metrics::counter!("mux_reload_failures_total").increment(1);
-            false
+    fn report(&mut self, what: &str, outcome: anyhow::Result<()>) -> bool {
+        match outcome {
+            Ok(()) => {
+                tracing::info!(what, "file reloaded: new connections use it");
+                metrics::counter!("mux_reloads_total").increment(1);
+                self.refused.remove(what);
+                true
+            }
+            Err(why) => {
+                let why = format!("{why:#}");
+                tracing::error!(
+                    what,
+                    why,
+                    "file cannot be reloaded: the previous version stays in use; correct the file"
+                );
+                metrics::counter!("mux_reload_failures_total").increment(1);
+                self.refused.insert(what.to_owned());
+                false
+            }
         }
     }
 }

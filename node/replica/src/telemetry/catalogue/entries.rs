@@ -464,6 +464,11 @@ pub const CATALOGUE: &[Metric] = &[
         &[],
         "Failed reloads of certificates or macaroons; the previous ones stay in use",
     ),
+    gauge(
+        "mux_reload_failing_files",
+        &[],
+        "Changed certificates or macaroons that currently cannot be loaded",
+    ),
     of(
         BYTES,
         gauge(

@@ -173,6 +173,27 @@ fn each_reload_or_new_error_of_the_raft_certificate_is_reported_once() {
 }
 
 #[test]
+fn a_file_counts_as_failing_until_it_is_corrected_or_its_front_node_is_removed() {
+    let valid = pair();
+    let mut rig = ReloadFixture::new(&valid);
+    let failing = |rig: &mut ReloadFixture| {
+        rig.look();
+        rig.value("reload_failing_files")
+    };
+    assert_eq!(failing(&mut rig), 0);
+    rig.write("api.pem", "no certificate");
+    rig.write("macaroon", "");
+    let broken = || Err(anyhow::anyhow!("not a certificate"));
+    rig.raft.lock().extend([broken(), broken(), Ok(true), broken()]);
+    let counts: Vec<_> = (0..5).map(|_| failing(&mut rig)).collect();
+    assert_eq!(counts, [3, 3, 2, 3, 2]);
+    rig.write("api.pem", &valid.0);
+    assert_eq!(failing(&mut rig), 1);
+    rig.reloader.targets.front_nodes = Box::new(Vec::<FrontNodeConfig>::new);
+    assert_eq!(failing(&mut rig), 0);
+}
+
+#[test]
 fn invalid_front_node_credentials_are_reported_before_the_link_needs_them() {
     let mut rig = ReloadFixture::new(&pair());
     assert_eq!(rig.look(), (0, 0));

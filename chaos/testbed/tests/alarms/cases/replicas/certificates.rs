@@ -60,7 +60,6 @@ pub(super) fn an_invalid_certificate_file_raises_reload_fails() -> Case {
             let valid: String = world.take();
             world.replace_file(0, "raft.pem", &valid);
         })
-        .remembered()
 }
 
 pub(super) fn a_missed_key_rotation_raises_credential_key_missing() -> Case {

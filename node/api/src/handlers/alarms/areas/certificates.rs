@@ -46,10 +46,10 @@ entries! {
 pub(super) const CHECKS: &[Check] = &[
     Check::Replica(|_, facts| of_dates(facts)),
     Check::Cluster(|_, facts| of_handshakes(facts)),
-    Check::Metric("mux_reload_failures_total", Condition::Rose, |_, id| {
+    Check::Metric("mux_reload_failing_files", Condition::Above(0.0), |_, id| {
         let summary = format!(
-            "Replica {id} kept a previous certificate or macaroon, because it could not load a changed file in the last \
-             ten minutes."
+            "Replica {id} may fail to restart or to reconnect, because it cannot load a changed certificate, key or \
+             macaroon file."
         );
         RELOAD_FAILS.raise(summary).about_replica(id)
     }),
