@@ -33,7 +33,6 @@ pub(super) fn a_restore_without_journals_raises_restore_incomplete() -> Case {
         .remedy(async |world| {
             world.cli(0, &["restore", "accept", "--gaps"]).await;
             world.cli(0, &["member", "want", "1"]).await;
-            assert_single_replica_is_only_noted(world).await;
         })
 }
 

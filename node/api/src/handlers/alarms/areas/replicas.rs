@@ -39,7 +39,8 @@ entries! {
         "MuxFaultToleranceAbsent",
         &[Area::Replicas, Area::Zones],
         &[],
-        "If the cluster must survive a failure, add replicas until it has three.",
+        "If the cluster must survive a failure, add replicas until it has three. If you want only one, name it in \
+         `muxcli member want`.",
     )
     .optional();
 
@@ -225,9 +226,10 @@ fn explain(failure: HandshakeFailure) -> (String, &'static str) {
 }
 
 /// An operator chose the size of any cluster but a restored one. A restore also clears the desired members.
+/// Two desired members prove no intent, because the removal of a lost third leaves them.
 fn of_voters(voters: usize, is_restored: bool, desired: usize) -> Option<Finding> {
     let size = match voters {
-        1 => "one voter",
+        1 if desired != 1 => "one voter",
         2 => "two voters",
         _ => return None,
     };
@@ -260,11 +262,13 @@ mod tests {
     }
 
     #[test]
-    fn too_few_voters_are_always_reported_but_a_warning_only_if_a_restore_has_left_them() {
+    fn too_few_voters_are_reported_unless_one_is_declared_and_a_warning_only_after_a_restore() {
         for (voters, is_restored, desired, name) in [
             (1, true, 0, "MuxNoFaultTolerance"),
             (2, true, 3, "MuxNoFaultTolerance"),
-            (1, true, 1, "MuxFaultToleranceAbsent"),
+            (1, true, 1, ""),
+            (1, false, 1, ""),
+            (2, false, 2, "MuxFaultToleranceAbsent"),
             (1, false, 0, "MuxFaultToleranceAbsent"),
             (2, false, 3, "MuxFaultToleranceAbsent"),
             (3, true, 0, ""),
