@@ -40,7 +40,8 @@ impl Report {
                 Ok(overview) => overviews.push(overview),
                 Err(usage @ Failure::Usage(_)) => return Err(usage),
                 Err(Failure::Unavailable(why)) => {
-                    let summary = format!("Clients cannot use {address}, because it does not respond.");
+                    let summary =
+                        format!("Clients cannot use {address}, because the connection or the call fails.");
                     report
                         .findings
                         .push(API_UNREACHABLE.raise(summary).detail(&why).critical(is_unreachable));

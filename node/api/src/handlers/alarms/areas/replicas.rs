@@ -102,7 +102,7 @@ entries! {
     API_UNREACHABLE = Entry::warning(
         "MuxApiUnreachable",
         &[Area::Replicas],
-        "Check that muxd runs there, and read its log output. Check the address and --tls-cert, and list every replica in --rpc.",
+        "Correct the error in the detail line. Check that muxd runs there, and that --rpc and --tls-cert are right.",
     )
     .source(Source::Doctor);
 
