@@ -3,6 +3,8 @@
 use super::*;
 use mux_proto::mux::raft::v1::LinkReport;
 use mux_proto::mux::v1::FrontNodeOverview;
+use mux_raft::machine::State;
+use mux_raft::machine::model::SESSION_FRESH_MS;
 use mux_raft::types::ReplicaId;
 use muxd_front_node::untested_version;
 use muxd_replica::link::FrontNodeView;
@@ -139,18 +141,28 @@ fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     }
     for node in &facts.overview.front_nodes {
         // Every election interrupts the sessions, without a change of the links.
-        let is_interrupted = context.read_cluster(|state| {
-            state.interrupted_front_nodes().any(|front| node.pub_key[..] == front.node.0)
+        let (has_session, is_interrupted) = context.read_cluster(|state| {
+            let is_interrupted =
+                state.interrupted_front_nodes().any(|front| node.pub_key[..] == front.node.0);
+            (has_fresh_session(state, &node.pub_key), is_interrupted)
         });
-        let finding = of_stream(node, &links_to(facts.reports, &node.pub_key), is_interrupted);
+        let finding = of_stream(node, &links_to(facts.reports, &node.pub_key), has_session, is_interrupted);
         found.extend(finding.map(|finding| finding.about(Label::Node, &node.alias)));
     }
     found
 }
 
+/// Ignores the session's term, as `mux_lnd_stream_missing_seconds` does.
+fn has_fresh_session(state: &State, key: &[u8]) -> bool {
+    let front = state.front_nodes().find(|front| front.node.0[..] == *key);
+    let session = front.and_then(|front| front.session.as_ref());
+    session.is_some_and(|session| state.time_ms().saturating_sub(session.heard_at_ms) <= SESSION_FRESH_MS)
+}
+
 fn of_stream(
     node: &FrontNodeOverview,
     links: &[(ReplicaId, &LinkReport)],
+    has_session: bool,
     is_interrupted: bool,
 ) -> Option<Finding> {
     let (alias, problem) = (&node.alias, &node.problem);
@@ -158,6 +170,14 @@ fn of_stream(
         return Some(
             no_stream(node).detail(link_error(links).unwrap_or_default()).expected(is_changing(links)),
         );
+    }
+    if !has_session && !node.in_maintenance {
+        let summary = format!(
+            "{alias} cannot receive payments, because replica {} holds its interceptor stream without a session.",
+            node.link_owner
+        );
+        let remedy = "If no other alarm names the cause, check that the node's chain backend responds.";
+        return Some(NO_STREAM.raise(summary).remedy(remedy).expected(is_interrupted || is_changing(links)));
     }
     if node.disabled {
         let summary = format!("New invoices have no route hint for {alias}, because it is disabled.");
@@ -271,7 +291,7 @@ mod tests {
                 outage: outage(&links, has_proxy).into(),
                 ..Default::default()
             };
-            let found = of_stream(&node, &links, false).unwrap().alarm;
+            let found = of_stream(&node, &links, false, false).unwrap().alarm;
             assert!(found.summary.ends_with(cause) && found.remedy.starts_with(remedy), "{found:?}");
             assert!(found.detail == "GetState failed" && !found.expected, "{found:?}");
         }
@@ -281,8 +301,27 @@ mod tests {
     fn a_missing_stream_is_expected_while_any_link_is_changing() {
         let (old, new) = (failing(), LinkReport { is_changing: true, ..Default::default() });
         assert!(
-            of_stream(&FrontNodeOverview::default(), &[(1, &old), (2, &new)], false).unwrap().alarm.expected
+            of_stream(&FrontNodeOverview::default(), &[(1, &old), (2, &new)], false, false)
+                .unwrap()
+                .alarm
+                .expected
         );
+    }
+
+    #[test]
+    fn a_stream_that_is_held_without_a_session_counts_as_missing() {
+        let holder = LinkReport { holds_stream: true, ..Default::default() };
+        for (disabled, has_session, is_interrupted, entry) in [
+            (false, false, false, &NO_STREAM),
+            (true, false, false, &NO_STREAM),
+            (false, false, true, &NO_STREAM),
+            (false, true, false, &FRONT_NODE_UNUSED),
+        ] {
+            let problem = "it is not synced to the chain".into();
+            let node = FrontNodeOverview { link_owner: 1, disabled, problem, ..Default::default() };
+            let found = of_stream(&node, &[(1, &holder)], has_session, is_interrupted).unwrap();
+            assert!(found.is(entry) && found.alarm.expected == is_interrupted, "{found:?}");
+        }
     }
 
     #[test]
@@ -290,7 +329,7 @@ mod tests {
         for in_maintenance in [false, true] {
             let node =
                 FrontNodeOverview { disabled: true, in_maintenance, has_proxy: true, ..Default::default() };
-            let found = of_stream(&node, &[(1, &failing())], false).unwrap();
+            let found = of_stream(&node, &[(1, &failing())], false, false).unwrap();
             assert_eq!((found.is(&NO_STREAM), found.alarm.expected), (!in_maintenance, in_maintenance));
             let cluster = GetOverviewResponse { front_nodes: vec![node], ..Default::default() };
             let skipped = unchecked(&cluster, &[]).remove(0);
