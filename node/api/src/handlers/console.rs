@@ -2,6 +2,7 @@
 //!
 //! * `session` logs a browser in.
 //! * `overview` reports on the cluster, with what `replicas` collects from the other replicas. `receiving` sums it up.
+//! * `maintenance` finds the disabled nodes that must not be down.
 //! * `series`, `timeline` and `export` read the invoice events, in which `event_search` finds a time.
 //! * `inspection` serves the channels' balances, and the timeline that `cluster_events` records.
 //! * `reasons` explains failures.
@@ -10,6 +11,7 @@ mod cluster_events;
 mod event_search;
 mod export;
 mod inspection;
+mod maintenance;
 mod overview;
 mod reasons;
 mod receiving;

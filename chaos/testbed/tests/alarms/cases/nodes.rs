@@ -19,6 +19,7 @@ rows![
     a_killed_proxy_raises_no_stream,
     a_killed_lnd_raises_proxy_away,
     a_disabled_lnd_that_stops_with_an_htlc_raises_no_stream,
+    a_disabled_lnd_that_stops_as_the_only_hint_of_an_invoice_raises_no_stream,
     the_only_lnd_raises_proxy_away_although_it_is_disabled,
     an_lnd_that_is_ten_blocks_behind_raises_front_node_unused,
     a_replica_that_cannot_reach_a_proxy_raises_link_down,
@@ -74,6 +75,22 @@ fn a_disabled_lnd_that_stops_with_an_htlc_raises_no_stream() -> Case {
         .cause(async |world| world.cluster.lnds[BOB].process.kill().await.unwrap())
         .also(&["MuxProxyAway"])
         .check(async |world| world.assert_status_has(&["bob cannot settle or receive payments"]).await)
+        .remedy(async |world| world.cluster.restart_lnd(BOB).await.unwrap())
+}
+
+fn a_disabled_lnd_that_stops_as_the_only_hint_of_an_invoice_raises_no_stream() -> Case {
+    Case::new("MuxNoStream")
+        .options(|options| options.lnds = 2)
+        .prepare(async |world| {
+            world.cli(0, &["front-node", "disable", "alice"]).await;
+            world.hold_invoice(&HELD).await;
+            world.cli(0, &["front-node", "enable", "alice"]).await;
+            world.cli(0, &["front-node", "disable", "bob", "--wait"]).await;
+        })
+        .standing(&["MuxFrontNodeUnused"])
+        .cause(async |world| world.cluster.lnds[BOB].process.kill().await.unwrap())
+        .also(&["MuxProxyAway"])
+        .check(async |world| world.assert_status_has(&["but bob is unhealthy."]).await)
         .remedy(async |world| world.cluster.restart_lnd(BOB).await.unwrap())
 }
 

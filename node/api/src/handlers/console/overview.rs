@@ -1,5 +1,6 @@
 //! Combines the replicas' reports into one picture of the cluster.
 
+use super::maintenance::needed_nodes;
 use super::receiving;
 use super::replicas::{RESPONSE_TIMEOUT, call_all};
 use crate::handlers::alarms::areas::{nodes, offers};
@@ -25,10 +26,11 @@ const LAG_MAX: u64 = 1_000;
 pub(in crate::handlers) async fn get_overview(context: &Context) -> (GetOverviewResponse, Vec<Finding>) {
     let views = context.running_links.get().map(Links::views).unwrap_or_default();
     let revision = context.read_cluster(State::firewall_revision);
-    let (reports, leaders_view, proxies) = tokio::join!(
+    let (reports, leaders_view, proxies, needed) = tokio::join!(
         call_all(context, context.report_call(context.last_backup_ms().unwrap_or(0))),
         timeout(RESPONSE_TIMEOUT, context.consensus.members()),
-        proxy_statuses(&views, revision)
+        proxy_statuses(&views, revision),
+        Box::pin(needed_nodes(context))
     );
     let leaders_view = leaders_view.ok().and_then(Result::ok).unwrap_or_default();
     let raft = context.consensus.status().borrow().clone();
@@ -50,9 +52,9 @@ pub(in crate::handlers) async fn get_overview(context: &Context) -> (GetOverview
     });
     let replicas: Vec<_> = replicas.collect();
     let mut front_nodes: Vec<_> = context.read_cluster(|state| {
-        let nodes = state
-            .front_nodes()
-            .map(|front| front_node(state, front, &views, &reports, proxies.get(&front.node), raft.quorum));
+        let nodes = state.front_nodes().map(|front| {
+            front_node(state, front, &views, &reports, proxies.get(&front.node), &needed, raft.quorum)
+        });
         nodes.collect()
     });
     front_nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
@@ -102,6 +104,7 @@ fn front_node(
     views: &[FrontNodeView],
     reports: &BTreeMap<ReplicaId, RelayResponse>,
     proxy: Option<&FirewallStatus>,
+    needed: &BTreeSet<NodePubkey>,
     has_quorum: bool,
 ) -> FrontNodeOverview {
     let links = nodes::links_to(reports, &front.node.0);
@@ -115,7 +118,7 @@ fn front_node(
         has_quorum && owner.is_some() && state.healthy_front_nodes().any(|one| one.node == front.node);
     let has_proxy = links.iter().any(|(_, link)| link.has_proxy);
     let outage = if owner.is_none() { nodes::outage(&links, has_proxy) } else { "" };
-    let in_maintenance = state.is_in_maintenance(&front.node);
+    let in_maintenance = state.is_in_maintenance(&front.node) && !needed.contains(&front.node);
     let problem = match owner {
         _ if healthy || in_maintenance => "",
         None => nodes::outage_cause(outage, has_proxy)

@@ -51,7 +51,8 @@ fn judge(
     if usable == 0 {
         return ("unchecked", "It is unknown whether a front node has inbound liquidity.".to_owned());
     }
-    let unhealthy = nodes.iter().filter(|node| !node.healthy && !node.disabled);
+    // A disabled node has a problem only if it is down while payments depend on it.
+    let unhealthy = nodes.iter().filter(|node| !node.healthy && (!node.disabled || !node.problem.is_empty()));
     let mut limits: Vec<_> = unhealthy.map(|node| format!("{} is unhealthy", node.alias)).collect();
     // Liquidity that would be low after a loss limits nothing now.
     let applies = |finding: &Finding| {
@@ -77,12 +78,13 @@ mod tests {
     use super::*;
     use mux_proto::mux::v1::FrontNodeOverview;
 
-    /// Each letter is a node: healthy, with zero or unknown liquidity, failing, or disabled.
+    /// Each letter is a node: healthy, with zero or unknown liquidity, failing, disabled, or disabled but needed.
     fn cluster(nodes: &str) -> GetOverviewResponse {
         let node = |letter: char| FrontNodeOverview {
             alias: letter.into(),
             healthy: "hzu".contains(letter),
-            disabled: letter == 'd',
+            disabled: "dn".contains(letter),
+            problem: if letter == 'n' { "it is down".into() } else { String::new() },
             reachable_msat: (letter != 'u').then_some(u64::from(letter != 'z')),
             ..Default::default()
         };
@@ -99,6 +101,7 @@ mod tests {
             ("hh", "ok", "through 2 of 2 front nodes."),
             ("hdz", "ok", "through 1 of 3 front nodes."),
             ("hf", "degraded", "through 1 of 2 front nodes, but f is unhealthy."),
+            ("hn", "degraded", "but n is unhealthy."),
             ("uz", "unchecked", "unknown"),
             ("zf", "down", "inbound liquidity"),
             ("fd", "down", "both healthy and enabled"),
