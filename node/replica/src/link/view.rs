@@ -21,6 +21,10 @@ const CHAIN_STALLED_AFTER: Duration = Duration::from_secs(9);
 /// The time in which a link recovers from a join, a link move or a reload of the proxy.
 const CHANGING_FOR: Duration = Duration::from_secs(5);
 
+/// A link is flapping from this many outages on, if each begins within [`FLAPPING_WITHIN`] of the previous one.
+const FLAPPING_OUTAGES: u32 = 3;
+const FLAPPING_WITHIN: Duration = Duration::from_secs(30);
+
 /// The feature bits of `option_route_blinding` in BOLT 9.
 const ROUTE_BLINDING: [u32; 2] = [24, 25];
 
@@ -49,6 +53,7 @@ pub struct FrontNodeView {
     /// What that error shows to be down.
     pub outage: Option<Outage>,
     /// Whether the link started, connected, began to fail, or acquired or released the stream in the last seconds.
+    /// False during the outages of a flapping link.
     pub is_changing: bool,
     pub(crate) channels: Arc<[ListedChannel]>,
     /// Whether the node is connected, but its chain backend does not respond.
@@ -91,11 +96,20 @@ struct LinkCondition {
     is_failing: bool,
     outage: Option<Outage>,
     since: Instant,
+    /// The number of outages in quick succession, and the start of the last. Errors within [`CHANGING_FOR`] are one outage.
+    outages: u32,
+    outage_at: Instant,
+}
+
+impl LinkCondition {
+    fn is_changing(&self) -> bool {
+        self.since.elapsed() < CHANGING_FOR && (!self.is_failing || self.outages < FLAPPING_OUTAGES)
+    }
 }
 
 impl Default for LinkCondition {
     fn default() -> Self {
-        Self { is_failing: false, outage: None, since: Instant::now() }
+        Self { is_failing: false, outage: None, since: Instant::now(), outages: 0, outage_at: Instant::now() }
     }
 }
 
@@ -156,14 +170,23 @@ impl CurrentConnection {
 
     /// Records that the link has connected, or has opened, acquired or released its stream.
     pub(super) fn note_change(&self) {
-        *self.condition.write() = LinkCondition::default();
+        let mut condition = self.condition.write();
+        *condition = LinkCondition { is_failing: false, outage: None, since: Instant::now(), ..*condition };
     }
 
     /// Records an error of the connection or the stream. Only the first of a series is a change.
     pub(super) fn note_error(&self, error: &LndError) {
         let mut condition = self.condition.write();
-        let since = if condition.is_failing { condition.since } else { Instant::now() };
-        *condition = LinkCondition { is_failing: true, outage: error.outage(), since };
+        condition.outage = error.outage();
+        if std::mem::replace(&mut condition.is_failing, true) {
+            return;
+        }
+        condition.since = Instant::now();
+        let pause = condition.outage_at.elapsed();
+        if condition.outages == 0 || pause >= CHANGING_FOR {
+            condition.outages = if pause < FLAPPING_WITHIN { condition.outages.saturating_add(1) } else { 1 };
+            condition.outage_at = Instant::now();
+        }
     }
 
     pub(super) fn is_proxied(&self) -> bool {
@@ -192,7 +215,7 @@ impl CurrentConnection {
     }
 
     pub(super) fn view(&self, front: &FrontNodeConfig) -> FrontNodeView {
-        let LinkCondition { is_failing, outage, since } = *self.condition.read();
+        let condition = *self.condition.read();
         let connection = self.connection.read();
         FrontNodeView {
             node: front.node,
@@ -204,9 +227,9 @@ impl CurrentConnection {
             protection: *self.protection.read(),
             refuses_blinded: *self.refuses_blinded.read(),
             version: self.version.read().clone(),
-            is_failing,
-            outage,
-            is_changing: since.elapsed() < CHANGING_FOR,
+            is_failing: condition.is_failing,
+            outage: condition.outage,
+            is_changing: condition.is_changing(),
             channels: connection
                 .as_ref()
                 .map(|one| Arc::clone(&one.lists.borrow().channels))
@@ -239,6 +262,19 @@ mod tests {
         }
         connection.note_change();
         assert_eq!(age(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_third_outage_in_quick_succession_is_no_change() {
+        let connection = CurrentConnection::default();
+        for (pause_secs, is_changing) in
+            [(0, true), (1, true), (1, true), (10, true), (10, false), (1, false), (30, true)]
+        {
+            tokio::time::advance(Duration::from_secs(pause_secs)).await;
+            connection.note_error(&LndError::Deadline { call: "GetState", deadline_ms: 1 });
+            assert_eq!(connection.condition.read().is_changing(), is_changing, "{pause_secs}");
+            connection.note_change();
+        }
     }
 
     #[test]
