@@ -265,6 +265,8 @@ tests:
       - {series: 'mux_proxy_seat_held{job="lnd",instance="lnd-0"}', values: '0x20'}
       - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxNodeInMaintenance",node="alice",cause="behind_proxy"}', values: '1x9 stale'}
       - {series: 'mux_alarm_active{job="mux",instance="mux-1",name="MuxNodeInMaintenance",node="alice",cause="behind_proxy"}', values: '1x9 stale'}
+      # A replica that is cut off does not learn that the node was enabled.
+      - {series: 'mux_alarm_active{job="mux",instance="mux-2",name="MuxNodeInMaintenance",node="alice",cause="behind_proxy",isolated="true"}', values: '1x20'}
       # Prometheus does not scrape this node's proxy.
       - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxProxyAway",node="bob",what="LND"}', values: '_x5 1x3 stale'}
     alert_rule_test:

@@ -22,7 +22,7 @@ entries! {
             "",
             r#"label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
             unless on () count(mux_proxy_seat_held == 0)
-            <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy"}))
+            <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}))
             or mux_proxy_htlcs > 0 and mux_proxy_clients == 0"#,
         );
 
