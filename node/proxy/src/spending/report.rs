@@ -28,10 +28,10 @@ impl SpendingCap {
         upstream: &UpstreamConnection,
         slot: &InterceptorSlotHandle,
     ) -> CapReport {
-        let Some((caller, _)) = self.caller(headers).await else { return CapReport::default() };
+        let Some((caller, expiry)) = self.caller(headers).await else { return CapReport::default() };
         let lnd = PaymentClient::new(upstream.channel.clone(), caller);
         let (is_counted, checked) =
-            tokio::join!(self.count_payments(&lnd), timeout(CHECK_TIMEOUT, self.refusal(slot)));
+            tokio::join!(self.count_payments(&lnd), timeout(CHECK_TIMEOUT, self.refusal(slot, &expiry)));
         let cost_max_msat = self.ledger.lock().await.0.cost_max_msat(now_s());
         let mut report = CapReport { cost_max_msat: Some(cost_max_msat), ..CapReport::default() };
         report.check_error = match checked {
@@ -44,13 +44,17 @@ impl SpendingCap {
         report
     }
 
-    async fn refusal(&self, slot: &InterceptorSlotHandle) -> Result<Option<String>, Status> {
+    /// As for a payment, the macaroon leaves the proxy only with an expiry. LND shows requests to its RPC middleware.
+    async fn refusal(&self, slot: &InterceptorSlotHandle, expiry: &str) -> Result<Option<String>, Status> {
         let macaroon = match read(&self.config.macaroon).await {
-            Ok(macaroon) => macaroon.to_bytes().to_vec(),
+            Ok(macaroon) => macaroon.with_caveat(expiry).to_bytes().to_vec(),
             Err(why) => return Ok(Some(format!("{why:#}"))),
         };
         let lnd = slot.lnd()?;
-        lnd.payment_refusal(macaroon.into()).await
+        match lnd.payment_refusal(macaroon.into()).await? {
+            Some(refusal) if refusal.contains(expiry) => Err(Status::deadline_exceeded(refusal)),
+            refusal => Ok(refusal),
+        }
     }
 
     /// Reads the last day's payments if that can change the report. Returns whether they have ever been read.
