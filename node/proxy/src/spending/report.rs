@@ -13,6 +13,11 @@ use tonic::Status;
 /// The shortest time between two listings of the last day's payments for the reports.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Returns the time until the next listing. LND's key-value store decodes every payment that it has for each one.
+fn pause_after(listing: Duration) -> Duration {
+    LISTING_INTERVAL.max(listing * 20)
+}
+
 /// The state of the listings for the reports. They do not replace those before a payment.
 #[derive(Default)]
 pub(super) struct Listing {
@@ -60,14 +65,18 @@ impl SpendingCap {
     /// Reads the last day's payments if that can change the report. Returns whether they have ever been read.
     async fn count_payments(&self, lnd: &PaymentClient) -> bool {
         let mut listing = self.listing.lock().await;
-        let is_useful = !listing.has_succeeded || self.ledger.lock().await.0.may_allow_more(now_s());
-        if is_useful && listing.not_before.is_none_or(|time| time <= Instant::now()) {
-            // LND may go on with a listing that timed out or was cancelled, so the next one waits longer.
-            listing.not_before = Some(Instant::now() + REFRESH_INTERVAL);
-            if let Ok(listed) = timeout(CHECK_TIMEOUT, self.observe_last_day(lnd)).await {
-                listing.has_succeeded |= listed.is_ok();
-                listing.not_before = Some(Instant::now() + LISTING_INTERVAL);
-            }
+        let is_useful = {
+            let (ledger, refreshed_at) = &mut *self.ledger.lock().await;
+            listing.has_succeeded |= refreshed_at.is_some();
+            !listing.has_succeeded || ledger.may_allow_more(now_s())
+        };
+        let started_at = Instant::now();
+        if is_useful && listing.not_before.is_none_or(|time| time <= started_at) {
+            // This applies if the call is cancelled, because LND goes on with the listing.
+            listing.not_before = Some(started_at + REFRESH_INTERVAL);
+            let listed = timeout(CHECK_TIMEOUT, self.observe_last_day(lnd)).await;
+            listing.has_succeeded |= matches!(listed, Ok(Ok(())));
+            listing.not_before = Some(Instant::now() + pause_after(started_at.elapsed()));
         }
         listing.has_succeeded
     }
@@ -80,5 +89,17 @@ impl SpendingCap {
             payments.iter().for_each(|payment| ledger.observe_late(payment));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_listing_delays_the_next_one_but_not_until_a_reached_cap_raises_an_alarm() {
+        assert_eq!(pause_after(Duration::from_millis(10)), LISTING_INTERVAL);
+        assert_eq!(pause_after(Duration::from_secs(3)), Duration::from_secs(60));
+        assert!(pause_after(CHECK_TIMEOUT) < Duration::from_secs(5 * 60));
     }
 }
