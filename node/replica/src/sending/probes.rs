@@ -89,13 +89,18 @@ impl ProbeResult {
         is_proxied: bool,
     ) -> Self {
         let can_send = permits(permissions, "SendPaymentV2", "write");
+        let can_track = permits(permissions, "TrackPaymentV2", "read");
         let report = match response {
+            // A node gets a payment only after it was asked for its record of the hash.
+            Ok(_) if !can_track => {
+                return Self::new(Some(Obstacle::MacaroonRefused), "it does not permit TrackPaymentV2");
+            }
             Ok(None) if is_proxied && !can_send => {
                 return Self::new(None, "its proxy is older than 0.9.0, and does not report its cap");
             }
             Ok(report) => report.unwrap_or_default(),
             Err(status) => {
-                let needs_no_listing = can_send && permits(permissions, "TrackPaymentV2", "read");
+                let needs_no_listing = can_send && can_track;
                 return Self::new(obstacle_of(&status, caveat, needs_no_listing), status.message());
             }
         };
@@ -311,6 +316,14 @@ mod tests {
             let found = judge(Ok(report.clone()), can_send, is_proxied);
             assert_eq!(found, expected, "{report:?} {can_send} {is_proxied}");
         }
+    }
+
+    #[test]
+    fn a_macaroon_that_can_list_and_send_but_not_track_cannot_pay() {
+        let permissions = ["/lnrpc.Lightning/ListPayments", "/routerrpc.Router/SendPaymentV2"]
+            .map(|method| Permission::of(("uri", method)));
+        let result = ProbeResult::of(Ok(None), &permissions, CAVEAT, false);
+        assert!(result.obstacle == Some(MacaroonRefused) && result.error.contains("TrackPaymentV2"));
     }
 
     #[tokio::test(start_paused = true)]
