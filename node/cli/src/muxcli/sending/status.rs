@@ -28,13 +28,9 @@ fn to_text(status: &GetSendingStatusResponse) -> String {
     } else {
         format!("off: {}", status.remedy)
     };
-    let largest = match status.largest_payment_msat {
-        0 => "nothing".to_owned(),
-        msat => format!("about {} in one payment", format_amount(msat)),
-    };
     let mut parts = vec![pairs([
         ("Sending", sending),
-        ("Can send", largest),
+        ("Can send", largest(status)),
         ("In flight", status.in_flight.to_string()),
         ("Succeeded", status.succeeded.to_string()),
         ("Failed", status.failed.to_string()),
@@ -58,6 +54,14 @@ fn to_text(status: &GetSendingStatusResponse) -> String {
         );
     }
     parts.join("\n")
+}
+
+fn largest(status: &GetSendingStatusResponse) -> String {
+    match (&status.headline, status.largest_payment_msat) {
+        (Some(headline), _) if headline.state == "unchecked" => format!("unchecked. {}", headline.text),
+        (_, 0) => "nothing".to_owned(),
+        (_, msat) => format!("about {} in one payment", format_amount(msat)),
+    }
 }
 
 fn node_row(node: &PayingNode) -> Vec<String> {
@@ -111,4 +115,22 @@ fn to_json(status: &GetSendingStatusResponse) -> Value {
         "budgets": status.budgets.iter().map(budget_json).collect::<Vec<_>>(),
         "in_doubt": status.in_doubt.iter().map(payment_json).collect::<Vec<_>>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::mux::v1::Headline;
+
+    #[test]
+    fn the_status_promises_no_amount_while_a_cap_is_unchecked() {
+        let headline =
+            Headline { state: "unchecked".into(), text: "It is unknown whether alice can pay.".into() };
+        let status = GetSendingStatusResponse {
+            largest_payment_msat: 5_000_000,
+            headline: Some(headline),
+            ..Default::default()
+        };
+        assert_eq!(largest(&status), "unchecked. It is unknown whether alice can pay.");
+    }
 }
