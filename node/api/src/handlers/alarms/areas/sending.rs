@@ -156,14 +156,16 @@ fn remedy(obstacle: Obstacle) -> &'static str {
         Obstacle::Stalled => NODE_CANNOT_PAY.remedy,
         Obstacle::ClockAhead => "Check the time synchronization on the hosts of the node and the replicas.",
         Obstacle::MacaroonUnreadable | Obstacle::MacaroonRefused => {
-            "Run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`. With a \
-             [[paying_nodes]] block, replace the file that it names instead."
+            "Unless you stopped the payouts on purpose, run `muxd setup` on the node's machine, and pass its join file \
+             to `muxcli front-node join`. With a [[paying_nodes]] block, replace the file that it names instead."
         }
         Obstacle::NoPayingProxy => {
             "Run `muxd setup --sending` on the node's machine, reload its proxy, and pass the join file to \
              `muxcli front-node join`."
         }
-        Obstacle::ProxyMacaroonRefused => "Run `muxd setup` on the node's machine, which bakes a new one.",
+        Obstacle::ProxyMacaroonRefused => {
+            "Unless you stopped the payouts on purpose, run `muxd setup` on the node's machine, which bakes a new one."
+        }
         Obstacle::CapReached => {
             "If you expected the payments, raise the cap in the node's proxy.toml, and reload the proxy."
         }
@@ -207,7 +209,7 @@ mod tests {
             Payer { error: "verification failed".into(), ..payer(Some(Obstacle::MacaroonRefused), false) };
         let found = of_payer(&refused).unwrap().alarm;
         assert!(found.detail == "verification failed" && !found.expected, "{found:?}");
-        assert!(found.remedy.starts_with("Run `muxd setup`"), "{found:?}");
+        assert!(found.remedy.contains("on purpose, run `muxd setup`"), "{found:?}");
         for obstacle in [None, Some(Obstacle::Disabled), Some(Obstacle::Unreachable)] {
             assert_eq!(of_payer(&payer(obstacle, false)), None);
         }
