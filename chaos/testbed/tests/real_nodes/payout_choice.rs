@@ -1,8 +1,9 @@
 //! Which front node pays: fees, direct channels, the proxy's cap on the SQL store, and a node that is down.
 
-use super::payouts::{Order, PayingSetup, Payouts, payments, succeeded};
+use super::payouts::{Order, PayingSetup, Payouts, SEND, TRACK, bake_paying, payments, succeeded};
 use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc, wait_until};
 use mux_proto::lndapi::lnrpc;
+use serde_json::Value;
 use tonic::Code;
 
 async fn set_base_fee(lnd: &Lnd, base_fee_msat: i64) {
@@ -31,13 +32,52 @@ async fn wait_fee(setup: &Payouts, at: usize, fits: impl Fn(i64) -> bool) {
     wait_until("the node knows the fee", estimate).await;
 }
 
+/// Waits until the JSON output of a command fits.
+async fn wait_output(setup: &Payouts, command: &[&str], what: &str, fits: &(dyn Fn(&Value) -> bool + Sync)) {
+    let arguments = [&["--json"][..], command].concat();
+    let look = || async {
+        let output = setup.network.cluster.muxcli(0, &arguments).await.ok()?;
+        serde_json::from_str::<Value>(&output.out).ok().filter(|json| fits(json))
+    };
+    Box::pin(wait_until(what, look)).await;
+}
+
+/// Waits until nothing can be sent, and a node has this problem and this error.
+async fn wait_problem(setup: &Payouts, problem: &str, error: &str) {
+    let has_it =
+        |node: &Value| node["problem"] == problem && node["last_error"].as_str().unwrap().contains(error);
+    let fits = |status: &Value| {
+        status["largest_payment_msat"] == 0 && status["nodes"].as_array().unwrap().iter().any(has_it)
+    };
+    wait_output(setup, &["payment", "status"], problem, &fits).await;
+}
+
+/// Returns a paying macaroon whose root key LND has deleted.
+async fn revoked_macaroon(lnd: &Lnd) -> Vec<u8> {
+    let permission = |call: &str| lnrpc::MacaroonPermission { entity: "uri".into(), action: call.into() };
+    let permissions = [SEND, TRACK, "/lnrpc.Lightning/ListPayments"].map(permission).to_vec();
+    let bake = lnrpc::BakeMacaroonRequest { permissions, root_key_id: 77, allow_external_permissions: true };
+    let baked: lnrpc::BakeMacaroonResponse =
+        lnd.client.call("/lnrpc.Lightning/BakeMacaroon", bake).await.unwrap();
+    let delete = lnrpc::DeleteMacaroonIdRequest { root_key_id: 77 };
+    let response: lnrpc::DeleteMacaroonIdResponse =
+        lnd.client.call("/lnrpc.Lightning/DeleteMacaroonID", delete).await.unwrap();
+    assert!(response.deleted);
+    hex::decode(baked.macaroon).unwrap()
+}
+
 scenario!(lnd: the_proxys_spending_cap_includes_the_routing_fees_paid);
 async fn the_proxys_spending_cap_includes_the_routing_fees_paid(backend: Backend) {
     let paying = PayingSetup { cap_sat: Some((50_000, 100_000)), ..Default::default() };
     let mut setup = Box::pin(Payouts::start_with(backend, paying)).await;
     set_base_fee(&setup.network.payers[0], 40_000_000).await;
     wait_fee(&setup, 0, |fee_msat| fee_msat == 40_000_000).await;
+    wait_output(&setup, &["status"], "both probes succeed", &|status| status["sending"]["state"] == "ok")
+        .await;
     assert!(setup.network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());
+    // With the default fee limit of 5%, this amount costs 50,000 sat.
+    let is_capped = |status: &Value| status["largest_payment_msat"] == 47_619_000;
+    wait_output(&setup, &["payment", "status"], "the largest payment fits the cap", &is_capped).await;
     for number in 0..20 {
         if number == 10 {
             setup.network.proxies[0].hand_over(TIMEOUT).await.unwrap();
@@ -51,6 +91,15 @@ async fn the_proxys_spending_cap_includes_the_routing_fees_paid(backend: Backend
     let mut order = invoice_of(&setup.network.payers[0], 18_000).await;
     order.request.fee_limit_sat = 0;
     assert!(succeeded(&order.send(&setup.clients[0]).await.unwrap()));
+    wait_problem(&setup, "its proxy's cap is reached", "").await;
+
+    setup.network.step("the status names a revoked macaroon without a payment");
+    let alice = &setup.network.fronts[0];
+    let (revoked, error) = (Box::pin(revoked_macaroon(alice)).await, "root key with id 77");
+    std::fs::write(Box::pin(bake_paying(&setup.network, alice)).await, &revoked).unwrap();
+    wait_problem(&setup, "the paying macaroon of its proxy is invalid", error).await;
+    std::fs::write(setup.paying_macaroon(0), &revoked).unwrap();
+    wait_problem(&setup, "it refuses the replicas' paying macaroon", error).await;
     setup.network.end().await;
 }
 
@@ -71,8 +120,7 @@ async fn the_cheapest_node_pays_and_a_direct_channel_pools_liquidity(backend: Ba
         (succeeded(&payment) && payment.fee_msat == 0).then_some(())
     };
     wait_until("the payee's direct peer pays", is_free).await;
-    let status: serde_json::Value =
-        serde_json::from_str(&setup.muxcli(true, &["payment", "status"]).await.out).unwrap();
+    let status: Value = serde_json::from_str(&setup.muxcli(true, &["payment", "status"]).await.out).unwrap();
     let largest_sat = status["largest_payment_msat"].as_i64().unwrap() / 1_000;
     assert_eq!(largest_sat, CAPACITY / 2 - CAPACITY / 100, "{status}");
 
