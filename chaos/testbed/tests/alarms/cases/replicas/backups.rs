@@ -2,7 +2,6 @@
 
 use super::steps::wait_doctor;
 use crate::case::Case;
-use crate::support::TestCluster;
 
 /// The replica begins its record of backups while its clock is behind.
 pub(super) fn a_day_without_a_backup_raises_backup_old() -> Case {
@@ -23,7 +22,6 @@ pub(super) fn a_restore_without_journals_raises_restore_incomplete() -> Case {
     Case::new("MuxRestoreIncomplete")
         .options(|options| options.lnd_proxies = false)
         .standing(&["MuxGuaranteeOff", "MuxSendingNeedsReconciliation"])
-        .prepare(async |world| assert_single_replica_is_only_noted(world).await)
         .cause(async |world| {
             let backup = world.cluster.save_backup("backup").await.unwrap();
             world.cluster.lose_replicas().await.unwrap();
@@ -34,10 +32,4 @@ pub(super) fn a_restore_without_journals_raises_restore_incomplete() -> Case {
             world.cli(0, &["restore", "accept", "--gaps"]).await;
             world.cli(0, &["member", "want", "1"]).await;
         })
-}
-
-async fn assert_single_replica_is_only_noted(world: &TestCluster) {
-    let report = wait_doctor(world, 0, "UNCHECKED MuxFaultToleranceAbsent").await;
-    let row = report.out.lines().find(|line| line.starts_with("replicas")).unwrap();
-    assert!(!row.trim_end().ends_with("ok") && !report.out.contains("MuxNoFaultTolerance"), "{report:?}");
 }

@@ -49,17 +49,13 @@ pub(super) const CHECKS: &[Check] = &[
 fn of_zones(cluster: &GetOverviewResponse) -> Vec<Finding> {
     let voters: Vec<_> = cluster.replicas.iter().filter(|replica| replica.voter).collect();
     let mut found = Vec::new();
-    // A single voter has a finding of its own, which no zone changes.
-    if voters.len() == 1 {
-        return found;
-    }
     for zone in voters.iter().map(|replica| replica.zone.as_str()).collect::<BTreeSet<_>>() {
         let in_zone = voters.iter().filter(|replica| replica.zone == zone).count();
         if zone.is_empty() {
             let summary =
                 "The effect of losing a zone was not checked, because not every voter has a known zone.";
             found.push(ZONES_UNSET.raise(summary.into()));
-        } else if in_zone * 2 > voters.len() {
+        } else if voters.len() > 1 && in_zone * 2 > voters.len() {
             let summary = format!(
                 "Losing zone {zone} would stop the cluster, because it holds a majority of the voters."
             );

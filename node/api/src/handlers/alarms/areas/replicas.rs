@@ -35,15 +35,6 @@ entries! {
     )
     .alert(HOUR, &[], "{job}: the restored cluster has fewer than three voters, so one failure would stop it");
 
-    FAULT_TOLERANCE_ABSENT = Entry::unchecked(
-        "MuxFaultToleranceAbsent",
-        &[Area::Replicas, Area::Zones],
-        &[],
-        "If the cluster must survive a failure, add replicas until it has three. If you want only one, name it in \
-         `muxcli member want`.",
-    )
-    .optional();
-
     STATE_DIFFERS = Entry::critical(
         "MuxStateDiffers",
         &[Area::Replicas],
@@ -226,19 +217,16 @@ fn explain(failure: HandshakeFailure) -> (String, &'static str) {
 }
 
 /// An operator chose the size of any cluster but a restored one. A restore also clears the desired members.
-/// Two desired members prove no intent, because the removal of a lost third leaves them.
 fn of_voters(voters: usize, is_restored: bool, desired: usize) -> Option<Finding> {
     let size = match voters {
-        1 if desired != 1 => "one voter",
+        1 => "one voter",
         2 => "two voters",
         _ => return None,
     };
-    let effect = "The loss of a single replica would stop the cluster";
-    Some(if is_restored && desired != voters {
-        NO_FAULT_TOLERANCE.raise(format!("{effect}, because it was restored and has only {size}."))
-    } else {
-        FAULT_TOLERANCE_ABSENT.raise(format!("{effect}, because it has only {size}."))
-    })
+    let summary = format!(
+        "The loss of a single replica would stop the cluster, because it was restored and has only {size}."
+    );
+    (is_restored && desired != voters).then(|| NO_FAULT_TOLERANCE.raise(summary))
 }
 
 #[cfg(test)]
@@ -262,15 +250,12 @@ mod tests {
     }
 
     #[test]
-    fn too_few_voters_are_reported_unless_one_is_declared_and_a_warning_only_after_a_restore() {
+    fn too_few_voters_are_a_warning_after_a_restore_unless_they_are_the_desired_members() {
         for (voters, is_restored, desired, name) in [
             (1, true, 0, "MuxNoFaultTolerance"),
             (2, true, 3, "MuxNoFaultTolerance"),
             (1, true, 1, ""),
-            (1, false, 1, ""),
-            (2, false, 2, "MuxFaultToleranceAbsent"),
-            (1, false, 0, "MuxFaultToleranceAbsent"),
-            (2, false, 3, "MuxFaultToleranceAbsent"),
+            (1, false, 0, ""),
             (3, true, 0, ""),
         ] {
             let found = of_voters(voters, is_restored, desired).map(|found| found.alarm.name);
