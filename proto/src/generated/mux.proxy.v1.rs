@@ -266,6 +266,12 @@ pub struct FenceStatus {
     /// The payment hashes of the HTLCs that a fenced replica may still settle.
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub unresolved_hashes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether the proxy should have a standby, and has held the interceptor slot without one for ten seconds.
+    #[prost(bool, tag = "40")]
+    pub lacks_standby: bool,
+    /// The other interceptors that are disconnected, and for which an HTLC has waited for ten seconds.
+    #[prost(string, repeated, tag = "41")]
+    pub absent_interceptors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `FenceStatus`.
 pub mod fence_status {
@@ -353,6 +359,20 @@ pub struct AwaitLogRequest {
 pub struct AwaitLogResponse {
     #[prost(bool, tag = "1")]
     pub is_stored: bool,
+}
+/// Whether the proxy can pay for a replica. A replica asks for it with the header `mux-cap-report-bin` in a call of
+/// `ListPayments`, and gets it in the response header of that name. A proxy before version 0.9.0 ignores the header.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CapReport {
+    /// The most that a payment may cost now, with its fee limit. Absent if the proxy does not pay for the caller's macaroon.
+    #[prost(uint64, optional, tag = "1")]
+    pub cost_max_msat: ::core::option::Option<u64>,
+    /// Why the proxy's own paying macaroon is unusable. Empty if it is not known to be.
+    #[prost(string, tag = "2")]
+    pub refusal: ::prost::alloc::string::String,
+    /// Why the proxy could not check that macaroon, or count the last day's payments.
+    #[prost(string, tag = "3")]
+    pub check_error: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod seat_service_client {

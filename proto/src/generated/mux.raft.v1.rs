@@ -2088,9 +2088,15 @@ pub struct ReportRequest {
     /// The time of the latest verified backup that the sender knows of, or 0.
     #[prost(uint64, tag = "1")]
     pub last_backup_ms: u64,
+    /// Whether the sender is out of contact with a quorum. Its restart is then not complete.
+    #[prost(bool, tag = "30")]
+    pub lacks_quorum: bool,
     /// Requests the state of the replica's credential key instead of alarms and links.
     #[prost(bool, tag = "80")]
     pub credential_key: bool,
+    /// Whether the sender is shutting down gracefully, so that its absence is expected.
+    #[prost(bool, tag = "90")]
+    pub stopping: bool,
 }
 /// A secret from `muxcli front-node join`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2140,6 +2146,17 @@ pub struct RelayResponse {
     /// Identifies what the Raft log contributes to `settings`.
     #[prost(uint64, tag = "62")]
     pub log_fingerprint: u64,
+    /// The checks that the replica could not make.
+    #[prost(message, repeated, tag = "90")]
+    pub unchecked: ::prost::alloc::vec::Vec<super::super::v1::Alarm>,
+    /// The active offers by their working paths. Absent without a quorum, and before version 0.9.0.
+    #[prost(uint32, optional, tag = "91")]
+    pub offers_without_path: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "92")]
+    pub offers_with_one_path: ::core::option::Option<u32>,
+    /// The front nodes that an active offer names, and that have carried no onion messages for some time.
+    #[prost(bytes = "bytes", repeated, tag = "40")]
+    pub failing_offer_paths: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// A hash of the value that a replica applies.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2162,6 +2179,14 @@ pub struct LinkReport {
     pub has_proxy: bool,
     #[prost(string, tag = "5")]
     pub last_error: ::prost::alloc::string::String,
+    /// Whether `last_error` says that the endpoint accepts no connection, or that the node behind it does not serve.
+    #[prost(bool, tag = "40")]
+    pub is_unreachable: bool,
+    #[prost(bool, tag = "41")]
+    pub is_node_down: bool,
+    /// Whether the link started, connected, began to fail, or acquired or released the stream in the last seconds.
+    #[prost(bool, tag = "42")]
+    pub is_changing: bool,
 }
 /// Generated client implementations.
 pub mod relay_client {

@@ -4411,6 +4411,1285 @@ pub mod join_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateLoginTicketRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateLoginTicketResponse {
+    /// In hexadecimal. Empty if the API requires no macaroon.
+    #[prost(string, tag = "1")]
+    pub ticket: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub expires_at_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoginRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoginResponse {
+    /// In hexadecimal. Empty if the API requires no macaroon.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub expires_at_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSessionRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSessionResponse {
+    /// The cluster's name. Empty if a proxy responds.
+    #[prost(string, tag = "1")]
+    pub cluster_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub network: ::prost::alloc::string::String,
+    /// The id of the called replica. 0 if a proxy responds.
+    #[prost(uint64, tag = "3")]
+    pub replica_id: u64,
+    #[prost(bool, tag = "4")]
+    pub quorum: bool,
+    /// The RPCs with a JSON route that the caller may use, such as "InvoiceService/AddInvoice".
+    #[prost(string, repeated, tag = "5")]
+    pub permitted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The server's wall clock, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "6")]
+    pub time_ms: u64,
+    /// The name of the caller's application. Empty for a credential that sees the whole cluster.
+    #[prost(string, tag = "7")]
+    pub application: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetOverviewRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetOverviewResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaOverview>,
+    #[prost(message, repeated, tag = "2")]
+    pub front_nodes: ::prost::alloc::vec::Vec<FrontNodeOverview>,
+    /// Critical alarms come first. An entry with `strict_only` needs no action, and counts as `unchecked`.
+    #[prost(message, repeated, tag = "3")]
+    pub alarms: ::prost::alloc::vec::Vec<Alarm>,
+    /// Whether the called replica is in contact with a quorum.
+    #[prost(bool, tag = "4")]
+    pub quorum: bool,
+    /// The number of further voters that can fail without the loss of the quorum.
+    #[prost(uint32, tag = "5")]
+    pub spare_replicas: u32,
+    /// The zones whose loss would cost the quorum now.
+    #[prost(string, repeated, tag = "6")]
+    pub critical_zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The log time of the called replica's state. Without a quorum, all that comes from that state may be out of date:
+    /// a front node's `disabled`, `block_height` and `held_htlcs`, and all invoices, payments and their sums.
+    #[prost(uint64, tag = "7")]
+    pub state_time_ms: u64,
+    /// The time of the latest verified backup, in milliseconds since the Unix epoch. 0 if none is recorded, and absent if
+    /// that is unknown.
+    #[prost(uint64, optional, tag = "20")]
+    pub last_backup_ms: ::core::option::Option<u64>,
+    /// The checks that could not be made, each with the reason and a remedy.
+    #[prost(message, repeated, tag = "21")]
+    pub unchecked: ::prost::alloc::vec::Vec<Alarm>,
+    /// The called replica's wall clock. 0 before version 0.8.0, which makes fewer checks.
+    #[prost(uint64, tag = "22")]
+    pub checked_at_ms: u64,
+    /// Whether the cluster can receive and send payments. Both are absent before version 0.9.0.
+    #[prost(message, optional, tag = "40")]
+    pub receiving: ::core::option::Option<Headline>,
+    #[prost(message, optional, tag = "50")]
+    pub sending: ::core::option::Option<Headline>,
+    /// Remarks that are neither an alarm nor a missing check, such as an untested version of a front node.
+    #[prost(string, repeated, tag = "41")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Headline {
+    /// One of: ok, degraded, down, unchecked, off.
+    #[prost(string, tag = "1")]
+    pub state: ::prost::alloc::string::String,
+    /// A human-readable sentence.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaOverview {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Empty if it is unknown.
+    #[prost(string, tag = "2")]
+    pub zone: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub voter: bool,
+    #[prost(bool, tag = "4")]
+    pub leader: bool,
+    /// Whether the replica responded to the called one, or the leader is in contact with it.
+    #[prost(bool, tag = "5")]
+    pub reachable: bool,
+    #[prost(string, tag = "6")]
+    pub version: ::prost::alloc::string::String,
+    /// Whether the replica keeps up with the leader and is not shutting down. Without a leader, whether it responded.
+    #[prost(bool, tag = "7")]
+    pub ready: bool,
+    /// The file system of the data directory, without its reserved blocks. Absent if the replica did not report it.
+    #[prost(uint64, optional, tag = "20")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "21")]
+    pub disk_size_bytes: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FrontNodeOverview {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub pub_key: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub alias: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub zone: ::prost::alloc::string::String,
+    /// Whether new invoices can have a route hint for the node. False without a quorum.
+    #[prost(bool, tag = "4")]
+    pub healthy: bool,
+    #[prost(bool, tag = "5")]
+    pub disabled: bool,
+    /// The replica that holds the node's interceptor stream, or 0 if none does.
+    #[prost(uint64, tag = "6")]
+    pub link_owner: u64,
+    /// The replicas that are connected to the node, and ready to take its stream over.
+    #[prost(uint64, repeated, tag = "7")]
+    pub standbys: ::prost::alloc::vec::Vec<u64>,
+    /// Whether the replicas reach the node through `muxd proxy`.
+    #[prost(bool, tag = "8")]
+    pub has_proxy: bool,
+    /// The fault that makes the node unhealthy. Empty if none is known.
+    #[prost(string, tag = "9")]
+    pub problem: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "10")]
+    pub block_height: u32,
+    /// The HTLCs in the replicated state without a settle or fail decision.
+    #[prost(uint64, tag = "11")]
+    pub held_htlcs: u64,
+    /// The inbound liquidity that a payer without a channel to the node can use. Absent if it is unknown.
+    #[prost(uint64, optional, tag = "12")]
+    pub reachable_msat: ::core::option::Option<u64>,
+    /// As in `FrontNodeStatus`.
+    #[prost(string, tag = "13")]
+    pub kind: ::prost::alloc::string::String,
+    /// As `state` in `FirewallStatus`.
+    #[prost(string, tag = "14")]
+    pub firewall: ::prost::alloc::string::String,
+    /// The unresolved HTLCs for the virtual node that the proxy counts now, including those that the cluster could not
+    /// record without a quorum. Absent if there is no proxy, or it did not respond.
+    #[prost(uint64, optional, tag = "15")]
+    pub proxy_htlcs: ::core::option::Option<u64>,
+    /// What is down if there is no `link_owner`: "proxy" or "node". Empty for another cause, or if that is unknown.
+    #[prost(string, tag = "40")]
+    pub outage: ::prost::alloc::string::String,
+    /// Whether the node may be down without an alarm: it is disabled, holds no HTLCs, and another node is enabled.
+    #[prost(bool, tag = "41")]
+    pub in_maintenance: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Alarm {
+    /// The name of the runbook, and of the corresponding Prometheus alert if there is one.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether payments are failing or funds are at risk now.
+    #[prost(bool, tag = "2")]
+    pub critical: bool,
+    /// The effect and the cause.
+    #[prost(string, tag = "3")]
+    pub summary: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
+    /// The underlying error, if there is one. A version before 0.9.0 sets neither this field nor the following ones.
+    #[prost(string, tag = "5")]
+    pub detail: ::prost::alloc::string::String,
+    /// What the finding is about, by label, such as "node" for a front node's alias and "peer" for a replica's id.
+    #[prost(map = "string, string", tag = "6")]
+    pub subject: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The checks of `muxcli doctor` that the finding concerns.
+    #[prost(string, repeated, tag = "7")]
+    pub areas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether a routine procedure explains the finding, and it has not lasted too long.
+    #[prost(bool, tag = "8")]
+    pub expected: bool,
+    /// Whether the finding is expected, or stands for an optional part that is not set up. Only `muxcli doctor --strict`
+    /// fails for it.
+    #[prost(bool, tag = "9")]
+    pub strict_only: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPaymentSeriesRequest {
+    /// The start of the first interval, in milliseconds since the Unix epoch: a multiple of 15 seconds, at most 32 days ago.
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    /// The length of each interval: a multiple of 15.
+    #[prost(uint32, tag = "2")]
+    pub interval_secs: u32,
+    /// The number of intervals: 1 to 1000.
+    #[prost(uint32, tag = "3")]
+    pub intervals: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetPaymentSeriesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub intervals: ::prost::alloc::vec::Vec<PaymentInterval>,
+    /// False if the replica has not counted the whole period yet. Each call counts more of it.
+    #[prost(bool, tag = "2")]
+    pub complete: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PaymentInterval {
+    /// The invoices that became SETTLED or PARTIAL, and their received amount.
+    #[prost(uint64, tag = "1")]
+    pub payments: u64,
+    #[prost(uint64, tag = "2")]
+    pub received_msat: u64,
+    /// The HTLC sets that were failed back.
+    #[prost(uint64, tag = "3")]
+    pub failed_sets: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ParseInvoiceReferenceRequest {
+    /// A payment hash in hexadecimal or Base64, a payment request, or a `lightning:` or `bitcoin:` URI.
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ParseInvoiceReferenceResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetInvoiceTimelineRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+    /// The `next_sequence` of the previous response, or 0 to start at the invoice's creation.
+    #[prost(uint64, tag = "2")]
+    pub after_sequence: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetInvoiceTimelineResponse {
+    /// Oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<TimelineEntry>,
+    /// The sequence number up to which the events were searched.
+    #[prost(uint64, tag = "2")]
+    pub next_sequence: u64,
+    /// False if there are more events to search now. Each call searches a limited number.
+    #[prost(bool, tag = "3")]
+    pub complete: bool,
+    /// The failed HTLCs that the reachable replicas remember. Each keeps the last 1,000 per front node, in memory only.
+    #[prost(message, repeated, tag = "4")]
+    pub refusals: ::prost::alloc::vec::Vec<TimelineEntry>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimelineEntry {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// Unspecified for a refusal.
+    #[prost(enumeration = "EventKind", tag = "2")]
+    pub kind: i32,
+    #[prost(uint64, tag = "3")]
+    pub amount_msat: u64,
+    /// The alias of the front node, if the entry concerns one HTLC.
+    #[prost(string, tag = "4")]
+    pub front_node: ::prost::alloc::string::String,
+    /// A human-readable explanation, such as the reason for a failure.
+    #[prost(string, tag = "5")]
+    pub detail: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportInvoicesRequest {
+    /// The period, in milliseconds since the Unix epoch. It includes `from_ms` and excludes `to_ms`. 0 leaves an end open.
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
+    /// Also export canceled and expired invoices.
+    #[prost(bool, tag = "3")]
+    pub include_unpaid: bool,
+    /// The `next_sequence` of the previous page, or 0 for the first. Any replica can serve the next page.
+    #[prost(uint64, tag = "4")]
+    pub after_sequence: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportInvoicesResponse {
+    /// Whole rows. The first page starts with a byte order mark and the header.
+    #[prost(string, tag = "1")]
+    pub csv: ::prost::alloc::string::String,
+    /// 0 after the last page.
+    #[prost(uint64, tag = "2")]
+    pub next_sequence: u64,
+    /// The number of rows in this page, and the sum of their `received_msat`.
+    #[prost(uint64, tag = "3")]
+    pub invoices: u64,
+    #[prost(uint64, tag = "4")]
+    pub received_msat: u64,
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetQrCodeRequest {
+    #[prost(string, tag = "1")]
+    pub payment_request: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetQrCodeResponse {
+    /// The rows of the code without a margin. "1" is a dark module and "0" a light one.
+    #[prost(string, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListWebhookFailuresRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListWebhookFailuresResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub failures: ::prost::alloc::vec::Vec<WebhookFailure>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebhookFailure {
+    #[prost(uint64, tag = "1")]
+    pub webhook_id: u64,
+    /// The event's sequence number.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
+    /// Whether the event is that of an outgoing payment.
+    #[prost(bool, tag = "5")]
+    pub payment: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainReplicaRequest {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListChannelBalancesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListChannelBalancesResponse {
+    /// Ordered by alias.
+    #[prost(message, repeated, tag = "1")]
+    pub front_nodes: ::prost::alloc::vec::Vec<FrontNodeChannels>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FrontNodeChannels {
+    /// The front node's alias.
+    #[prost(string, tag = "1")]
+    pub front_node: ::prost::alloc::string::String,
+    /// Why the channels are unknown. Empty if they are known.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// The open channels, the largest first.
+    #[prost(message, repeated, tag = "3")]
+    pub channels: ::prost::alloc::vec::Vec<ChannelBalance>,
+}
+/// The amounts are rounded down to whole satoshis. The balances include the channel reserves.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChannelBalance {
+    #[prost(uint64, tag = "1")]
+    pub chan_id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub peer: ::prost::bytes::Bytes,
+    /// The peer's alias. Empty if it is unknown.
+    #[prost(string, tag = "3")]
+    pub alias: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub active: bool,
+    #[prost(bool, tag = "5")]
+    pub private: bool,
+    #[prost(uint64, tag = "6")]
+    pub capacity_msat: u64,
+    #[prost(uint64, tag = "7")]
+    pub local_msat: u64,
+    #[prost(uint64, tag = "8")]
+    pub remote_msat: u64,
+    /// The pending HTLCs in both directions. Their amount is in neither balance.
+    #[prost(uint64, tag = "9")]
+    pub pending_htlcs: u64,
+    #[prost(uint64, tag = "10")]
+    pub pending_msat: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetClusterTimelineRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterTimeline {
+    /// Newest first, at most 500.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
+    /// The time before which nothing is known.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    /// The replicas that contributed nothing, because they did not respond or run a version before 0.8.0.
+    #[prost(uint64, repeated, tag = "3")]
+    pub missing_replicas: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterEvent {
+    /// When a replica first noticed the event, by its clock. Each checks once a second.
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// One of: election, link_up, link_down, replica_up, replica_down, quorum_regained, quorum_lost, started.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// A human-readable sentence.
+    #[prost(string, tag = "3")]
+    pub summary: ::prost::alloc::string::String,
+    /// An opaque name of what changed. An outage and its end have the same subject.
+    #[prost(string, tag = "4")]
+    pub subject: ::prost::alloc::string::String,
+    /// Orders the events of one subject without a clock. 0 if the subject has no such order.
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
+}
+/// Generated client implementations.
+pub mod console_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct ConsoleServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ConsoleServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ConsoleServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConsoleServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ConsoleServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns a ticket for a login link. For five minutes, `Login` accepts it in place of the caller's macaroon.
+        pub async fn create_login_ticket(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateLoginTicketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginTicketResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/CreateLoginTicket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "CreateLoginTicket"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Exchanges a macaroon or a login ticket for a session token, which a client then sends in place of the macaroon. The
+        /// token is valid on every replica for 12 hours, has the macaroon's permissions, and works only for the JSON routes
+        /// of `mux.v1`. Needs no quorum.
+        pub async fn login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LoginRequest>,
+        ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/Login",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "Login"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns what the caller may do, and whether the called replica has a quorum.
+        pub async fn get_session(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSessionResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/GetSession",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetSession"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns the replicas, front nodes and alarms. The called replica queries all others, and needs no quorum.
+        pub async fn get_overview(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetOverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOverviewResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/GetOverview",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetOverview"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Sums the payments of consecutive intervals from the called replica's state. Needs no quorum.
+        pub async fn get_payment_series(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetPaymentSeriesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPaymentSeriesResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/GetPaymentSeries",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetPaymentSeries"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns the payment hash in a text that a person pasted. The invoice need not exist.
+        pub async fn parse_invoice_reference(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ParseInvoiceReferenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ParseInvoiceReferenceResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/ParseInvoiceReference",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ConsoleService", "ParseInvoiceReference"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns one invoice's events from the called replica's state, and its HTLCs that were recently failed back.
+        pub async fn get_invoice_timeline(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetInvoiceTimelineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetInvoiceTimelineResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/GetInvoiceTimeline",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetInvoiceTimeline"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns one page of a CSV file with the invoices that finished in a period.
+        pub async fn export_invoices(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportInvoicesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportInvoicesResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/ExportInvoices",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "ExportInvoices"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Encodes a payment request as a QR code.
+        pub async fn get_qr_code(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetQrCodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetQrCodeResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/GetQrCode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetQrCode"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns the latest failed attempt of each webhook that the leader is still retrying.
+        pub async fn list_webhook_failures(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListWebhookFailuresRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListWebhookFailuresResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/ListWebhookFailures",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "ListWebhookFailures"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Drains any replica, whereas `ClusterService.Drain` drains the called one.
+        pub async fn drain_replica(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainReplicaRequest>,
+        ) -> std::result::Result<tonic::Response<super::DrainResponse>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/DrainReplica",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "DrainReplica"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod console_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ConsoleServiceServer.
+    #[async_trait]
+    pub trait ConsoleService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns a ticket for a login link. For five minutes, `Login` accepts it in place of the caller's macaroon.
+        async fn create_login_ticket(
+            &self,
+            request: tonic::Request<super::CreateLoginTicketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginTicketResponse>,
+            tonic::Status,
+        >;
+        /// Exchanges a macaroon or a login ticket for a session token, which a client then sends in place of the macaroon. The
+        /// token is valid on every replica for 12 hours, has the macaroon's permissions, and works only for the JSON routes
+        /// of `mux.v1`. Needs no quorum.
+        async fn login(
+            &self,
+            request: tonic::Request<super::LoginRequest>,
+        ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status>;
+        /// Returns what the caller may do, and whether the called replica has a quorum.
+        async fn get_session(
+            &self,
+            request: tonic::Request<super::GetSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSessionResponse>,
+            tonic::Status,
+        >;
+        /// Returns the replicas, front nodes and alarms. The called replica queries all others, and needs no quorum.
+        async fn get_overview(
+            &self,
+            request: tonic::Request<super::GetOverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOverviewResponse>,
+            tonic::Status,
+        >;
+        /// Sums the payments of consecutive intervals from the called replica's state. Needs no quorum.
+        async fn get_payment_series(
+            &self,
+            request: tonic::Request<super::GetPaymentSeriesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPaymentSeriesResponse>,
+            tonic::Status,
+        >;
+        /// Returns the payment hash in a text that a person pasted. The invoice need not exist.
+        async fn parse_invoice_reference(
+            &self,
+            request: tonic::Request<super::ParseInvoiceReferenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ParseInvoiceReferenceResponse>,
+            tonic::Status,
+        >;
+        /// Returns one invoice's events from the called replica's state, and its HTLCs that were recently failed back.
+        async fn get_invoice_timeline(
+            &self,
+            request: tonic::Request<super::GetInvoiceTimelineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetInvoiceTimelineResponse>,
+            tonic::Status,
+        >;
+        /// Returns one page of a CSV file with the invoices that finished in a period.
+        async fn export_invoices(
+            &self,
+            request: tonic::Request<super::ExportInvoicesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportInvoicesResponse>,
+            tonic::Status,
+        >;
+        /// Encodes a payment request as a QR code.
+        async fn get_qr_code(
+            &self,
+            request: tonic::Request<super::GetQrCodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetQrCodeResponse>,
+            tonic::Status,
+        >;
+        /// Returns the latest failed attempt of each webhook that the leader is still retrying.
+        async fn list_webhook_failures(
+            &self,
+            request: tonic::Request<super::ListWebhookFailuresRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListWebhookFailuresResponse>,
+            tonic::Status,
+        >;
+        /// Drains any replica, whereas `ClusterService.Drain` drains the called one.
+        async fn drain_replica(
+            &self,
+            request: tonic::Request<super::DrainReplicaRequest>,
+        ) -> std::result::Result<tonic::Response<super::DrainResponse>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct ConsoleServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ConsoleServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ConsoleServiceServer<T>
+    where
+        T: ConsoleService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.ConsoleService/CreateLoginTicket" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::create_login_ticket(service, request))
+                }
+                "/mux.v1.ConsoleService/Login" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::login(service, request))
+                }
+                "/mux.v1.ConsoleService/GetSession" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_session(service, request))
+                }
+                "/mux.v1.ConsoleService/GetOverview" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_overview(service, request))
+                }
+                "/mux.v1.ConsoleService/GetPaymentSeries" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_payment_series(service, request))
+                }
+                "/mux.v1.ConsoleService/ParseInvoiceReference" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::parse_invoice_reference(service, request))
+                }
+                "/mux.v1.ConsoleService/GetInvoiceTimeline" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_invoice_timeline(service, request))
+                }
+                "/mux.v1.ConsoleService/ExportInvoices" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::export_invoices(service, request))
+                }
+                "/mux.v1.ConsoleService/GetQrCode" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_qr_code(service, request))
+                }
+                "/mux.v1.ConsoleService/ListWebhookFailures" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::list_webhook_failures(service, request))
+                }
+                "/mux.v1.ConsoleService/DrainReplica" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::drain_replica(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ConsoleServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.ConsoleService";
+    impl<T> tonic::server::NamedService for ConsoleServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod inspection_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Neither call needs a quorum.
+    #[derive(Debug, Clone)]
+    pub struct InspectionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl InspectionServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> InspectionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InspectionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            InspectionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the balances of the front nodes' channels. Closed to applications. REST: GET /mux/v1/channels.
+        pub async fn list_channel_balances(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListChannelBalancesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListChannelBalancesResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.InspectionService/ListChannelBalances",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.InspectionService", "ListChannelBalances"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns the elections, link moves and outages that the reachable replicas remember. Each keeps its last 500 events
+        /// in memory. REST: GET /mux/v1/timeline.
+        pub async fn get_cluster_timeline(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetClusterTimelineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterTimeline>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.InspectionService/GetClusterTimeline",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.InspectionService", "GetClusterTimeline"),
+                );
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod inspection_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with InspectionServiceServer.
+    #[async_trait]
+    pub trait InspectionService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the balances of the front nodes' channels. Closed to applications. REST: GET /mux/v1/channels.
+        async fn list_channel_balances(
+            &self,
+            request: tonic::Request<super::ListChannelBalancesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListChannelBalancesResponse>,
+            tonic::Status,
+        >;
+        /// Returns the elections, link moves and outages that the reachable replicas remember. Each keeps its last 500 events
+        /// in memory. REST: GET /mux/v1/timeline.
+        async fn get_cluster_timeline(
+            &self,
+            request: tonic::Request<super::GetClusterTimelineRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterTimeline>, tonic::Status>;
+    }
+    /// Neither call needs a quorum.
+    #[derive(Debug)]
+    pub struct InspectionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> InspectionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for InspectionServiceServer<T>
+    where
+        T: InspectionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.InspectionService/ListChannelBalances" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::list_channel_balances(service, request))
+                }
+                "/mux.v1.InspectionService/GetClusterTimeline" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_cluster_timeline(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for InspectionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.InspectionService";
+    impl<T> tonic::server::NamedService for InspectionServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetExclusiveRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -4478,7 +5757,8 @@ pub struct PayingNode {
     /// Why the node gets no new payments although it is connected. Empty if it is healthy.
     #[prost(string, tag = "8")]
     pub problem: ::prost::alloc::string::String,
-    /// About the most that one payment can take from the node's active channels, including its fee.
+    /// About the most that one payment can take from the node's active channels, including its fee. If its proxy has a cap,
+    /// at most the amount that fits into the rest of that cap together with a budget's fee limit.
     #[prost(uint64, tag = "9")]
     pub sendable_msat: u64,
     /// Whether only the cluster pays through the node.
@@ -4510,12 +5790,15 @@ pub struct GetSendingStatusResponse {
     pub sent_msat: u64,
     #[prost(uint64, tag = "9")]
     pub fees_msat: u64,
-    /// The highest `sendable_msat` of the nodes that can get a new payment.
+    /// The highest `sendable_msat` of the nodes that can get a new payment. 0 while the replica starts no payments.
     #[prost(uint64, tag = "10")]
     pub largest_payment_msat: u64,
     /// How to turn sending on, if `nodes` is empty. Empty before version 0.9.0.
     #[prost(string, tag = "11")]
     pub remedy: ::prost::alloc::string::String,
+    /// As `sending` in `GetOverviewResponse`. Absent before version 0.9.0.
+    #[prost(message, optional, tag = "50")]
+    pub headline: ::core::option::Option<Headline>,
 }
 /// One request to one front node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5985,1242 +7268,6 @@ pub mod definition_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.v1.DefinitionService";
     impl<T> tonic::server::NamedService for DefinitionServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateLoginTicketRequest {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateLoginTicketResponse {
-    /// In hexadecimal. Empty if the API requires no macaroon.
-    #[prost(string, tag = "1")]
-    pub ticket: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub expires_at_ms: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LoginRequest {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LoginResponse {
-    /// In hexadecimal. Empty if the API requires no macaroon.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub expires_at_ms: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetSessionRequest {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetSessionResponse {
-    /// The cluster's name. Empty if a proxy responds.
-    #[prost(string, tag = "1")]
-    pub cluster_name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub network: ::prost::alloc::string::String,
-    /// The id of the called replica. 0 if a proxy responds.
-    #[prost(uint64, tag = "3")]
-    pub replica_id: u64,
-    #[prost(bool, tag = "4")]
-    pub quorum: bool,
-    /// The RPCs with a JSON route that the caller may use, such as "InvoiceService/AddInvoice".
-    #[prost(string, repeated, tag = "5")]
-    pub permitted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The server's wall clock, in milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "6")]
-    pub time_ms: u64,
-    /// The name of the caller's application. Empty for a credential that sees the whole cluster.
-    #[prost(string, tag = "7")]
-    pub application: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetOverviewRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetOverviewResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub replicas: ::prost::alloc::vec::Vec<ReplicaOverview>,
-    #[prost(message, repeated, tag = "2")]
-    pub front_nodes: ::prost::alloc::vec::Vec<FrontNodeOverview>,
-    /// Critical alarms come first.
-    #[prost(message, repeated, tag = "3")]
-    pub alarms: ::prost::alloc::vec::Vec<Alarm>,
-    /// Whether the called replica is in contact with a quorum.
-    #[prost(bool, tag = "4")]
-    pub quorum: bool,
-    /// The number of further voters that can fail without the loss of the quorum.
-    #[prost(uint32, tag = "5")]
-    pub spare_replicas: u32,
-    /// The zones whose loss would cost the quorum now.
-    #[prost(string, repeated, tag = "6")]
-    pub critical_zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The log time of the called replica's state. Without a quorum, all that comes from that state may be out of date:
-    /// a front node's `healthy`, `disabled`, `block_height` and `held_htlcs`, and all invoices, payments and their sums.
-    #[prost(uint64, tag = "7")]
-    pub state_time_ms: u64,
-    /// The time of the latest verified backup, in milliseconds since the Unix epoch. 0 if none is recorded, and absent if
-    /// that is unknown.
-    #[prost(uint64, optional, tag = "20")]
-    pub last_backup_ms: ::core::option::Option<u64>,
-    /// The checks that could not be made, each with the reason and a remedy. They have no runbooks.
-    #[prost(message, repeated, tag = "21")]
-    pub unchecked: ::prost::alloc::vec::Vec<Alarm>,
-    /// The called replica's wall clock. 0 before version 0.8.0, which makes fewer checks.
-    #[prost(uint64, tag = "22")]
-    pub checked_at_ms: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplicaOverview {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    /// Empty if it is unknown.
-    #[prost(string, tag = "2")]
-    pub zone: ::prost::alloc::string::String,
-    #[prost(bool, tag = "3")]
-    pub voter: bool,
-    #[prost(bool, tag = "4")]
-    pub leader: bool,
-    /// Whether the replica responded to the called one, or the leader is in contact with it.
-    #[prost(bool, tag = "5")]
-    pub reachable: bool,
-    #[prost(string, tag = "6")]
-    pub version: ::prost::alloc::string::String,
-    /// Whether the replica keeps up with the leader and is not shutting down. Without a leader, whether it responded.
-    #[prost(bool, tag = "7")]
-    pub ready: bool,
-    /// The file system of the data directory, without its reserved blocks. Absent if the replica did not report it.
-    #[prost(uint64, optional, tag = "20")]
-    pub disk_free_bytes: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "21")]
-    pub disk_size_bytes: ::core::option::Option<u64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FrontNodeOverview {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub pub_key: ::prost::bytes::Bytes,
-    #[prost(string, tag = "2")]
-    pub alias: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub zone: ::prost::alloc::string::String,
-    /// Whether new invoices can have a route hint for the node.
-    #[prost(bool, tag = "4")]
-    pub healthy: bool,
-    #[prost(bool, tag = "5")]
-    pub disabled: bool,
-    /// The replica that holds the node's interceptor stream, or 0 if none does.
-    #[prost(uint64, tag = "6")]
-    pub link_owner: u64,
-    /// The replicas that are connected to the node, and ready to take its stream over.
-    #[prost(uint64, repeated, tag = "7")]
-    pub standbys: ::prost::alloc::vec::Vec<u64>,
-    /// Whether the replicas reach the node through `muxd proxy`.
-    #[prost(bool, tag = "8")]
-    pub has_proxy: bool,
-    /// Why the node is not healthy. Empty if it is.
-    #[prost(string, tag = "9")]
-    pub problem: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "10")]
-    pub block_height: u32,
-    /// The HTLCs in the replicated state without a settle or fail decision.
-    #[prost(uint64, tag = "11")]
-    pub held_htlcs: u64,
-    /// The inbound liquidity that a payer without a channel to the node can use. Absent if it is unknown.
-    #[prost(uint64, optional, tag = "12")]
-    pub reachable_msat: ::core::option::Option<u64>,
-    /// As in `FrontNodeStatus`.
-    #[prost(string, tag = "13")]
-    pub kind: ::prost::alloc::string::String,
-    /// As `state` in `FirewallStatus`.
-    #[prost(string, tag = "14")]
-    pub firewall: ::prost::alloc::string::String,
-    /// The unresolved HTLCs for the virtual node that the proxy counts now, including those that the cluster could not
-    /// record without a quorum. Absent if there is no proxy, or it did not respond.
-    #[prost(uint64, optional, tag = "15")]
-    pub proxy_htlcs: ::core::option::Option<u64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Alarm {
-    /// The name of the runbook, and of the corresponding Prometheus alert if there is one.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// Whether payments are failing or funds are at risk now.
-    #[prost(bool, tag = "2")]
-    pub critical: bool,
-    #[prost(string, tag = "3")]
-    pub summary: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub remedy: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetPaymentSeriesRequest {
-    /// The start of the first interval, in milliseconds since the Unix epoch: a multiple of 15 seconds, at most 32 days ago.
-    #[prost(uint64, tag = "1")]
-    pub from_ms: u64,
-    /// The length of each interval: a multiple of 15.
-    #[prost(uint32, tag = "2")]
-    pub interval_secs: u32,
-    /// The number of intervals: 1 to 1000.
-    #[prost(uint32, tag = "3")]
-    pub intervals: u32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetPaymentSeriesResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub intervals: ::prost::alloc::vec::Vec<PaymentInterval>,
-    /// False if the replica has not counted the whole period yet. Each call counts more of it.
-    #[prost(bool, tag = "2")]
-    pub complete: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PaymentInterval {
-    /// The invoices that became SETTLED or PARTIAL, and their received amount.
-    #[prost(uint64, tag = "1")]
-    pub payments: u64,
-    #[prost(uint64, tag = "2")]
-    pub received_msat: u64,
-    /// The HTLC sets that were failed back.
-    #[prost(uint64, tag = "3")]
-    pub failed_sets: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ParseInvoiceReferenceRequest {
-    /// A payment hash in hexadecimal or Base64, a payment request, or a `lightning:` or `bitcoin:` URI.
-    #[prost(string, tag = "1")]
-    pub text: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ParseInvoiceReferenceResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub hash: ::prost::bytes::Bytes,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetInvoiceTimelineRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub hash: ::prost::bytes::Bytes,
-    /// The `next_sequence` of the previous response, or 0 to start at the invoice's creation.
-    #[prost(uint64, tag = "2")]
-    pub after_sequence: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetInvoiceTimelineResponse {
-    /// Oldest first.
-    #[prost(message, repeated, tag = "1")]
-    pub events: ::prost::alloc::vec::Vec<TimelineEntry>,
-    /// The sequence number up to which the events were searched.
-    #[prost(uint64, tag = "2")]
-    pub next_sequence: u64,
-    /// False if there are more events to search now. Each call searches a limited number.
-    #[prost(bool, tag = "3")]
-    pub complete: bool,
-    /// The failed HTLCs that the reachable replicas remember. Each keeps the last 1,000 per front node, in memory only.
-    #[prost(message, repeated, tag = "4")]
-    pub refusals: ::prost::alloc::vec::Vec<TimelineEntry>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TimelineEntry {
-    #[prost(uint64, tag = "1")]
-    pub time_ms: u64,
-    /// Unspecified for a refusal.
-    #[prost(enumeration = "EventKind", tag = "2")]
-    pub kind: i32,
-    #[prost(uint64, tag = "3")]
-    pub amount_msat: u64,
-    /// The alias of the front node, if the entry concerns one HTLC.
-    #[prost(string, tag = "4")]
-    pub front_node: ::prost::alloc::string::String,
-    /// A human-readable explanation, such as the reason for a failure.
-    #[prost(string, tag = "5")]
-    pub detail: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExportInvoicesRequest {
-    /// The period, in milliseconds since the Unix epoch. It includes `from_ms` and excludes `to_ms`. 0 leaves an end open.
-    #[prost(uint64, tag = "1")]
-    pub from_ms: u64,
-    #[prost(uint64, tag = "2")]
-    pub to_ms: u64,
-    /// Also export canceled and expired invoices.
-    #[prost(bool, tag = "3")]
-    pub include_unpaid: bool,
-    /// The `next_sequence` of the previous page, or 0 for the first. Any replica can serve the next page.
-    #[prost(uint64, tag = "4")]
-    pub after_sequence: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExportInvoicesResponse {
-    /// Whole rows. The first page starts with a byte order mark and the header.
-    #[prost(string, tag = "1")]
-    pub csv: ::prost::alloc::string::String,
-    /// 0 after the last page.
-    #[prost(uint64, tag = "2")]
-    pub next_sequence: u64,
-    /// The number of rows in this page, and the sum of their `received_msat`.
-    #[prost(uint64, tag = "3")]
-    pub invoices: u64,
-    #[prost(uint64, tag = "4")]
-    pub received_msat: u64,
-    #[prost(string, repeated, tag = "5")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetQrCodeRequest {
-    #[prost(string, tag = "1")]
-    pub payment_request: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetQrCodeResponse {
-    /// The rows of the code without a margin. "1" is a dark module and "0" a light one.
-    #[prost(string, repeated, tag = "1")]
-    pub rows: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListWebhookFailuresRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListWebhookFailuresResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub failures: ::prost::alloc::vec::Vec<WebhookFailure>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WebhookFailure {
-    #[prost(uint64, tag = "1")]
-    pub webhook_id: u64,
-    /// The event's sequence number.
-    #[prost(uint64, tag = "2")]
-    pub sequence: u64,
-    #[prost(string, tag = "3")]
-    pub error: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "4")]
-    pub time_ms: u64,
-    /// Whether the event is that of an outgoing payment.
-    #[prost(bool, tag = "5")]
-    pub payment: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DrainReplicaRequest {
-    #[prost(uint64, tag = "1")]
-    pub replica_id: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListChannelBalancesRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListChannelBalancesResponse {
-    /// Ordered by alias.
-    #[prost(message, repeated, tag = "1")]
-    pub front_nodes: ::prost::alloc::vec::Vec<FrontNodeChannels>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FrontNodeChannels {
-    /// The front node's alias.
-    #[prost(string, tag = "1")]
-    pub front_node: ::prost::alloc::string::String,
-    /// Why the channels are unknown. Empty if they are known.
-    #[prost(string, tag = "2")]
-    pub error: ::prost::alloc::string::String,
-    /// The open channels, the largest first.
-    #[prost(message, repeated, tag = "3")]
-    pub channels: ::prost::alloc::vec::Vec<ChannelBalance>,
-}
-/// The amounts are rounded down to whole satoshis. The balances include the channel reserves.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChannelBalance {
-    #[prost(uint64, tag = "1")]
-    pub chan_id: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub peer: ::prost::bytes::Bytes,
-    /// The peer's alias. Empty if it is unknown.
-    #[prost(string, tag = "3")]
-    pub alias: ::prost::alloc::string::String,
-    #[prost(bool, tag = "4")]
-    pub active: bool,
-    #[prost(bool, tag = "5")]
-    pub private: bool,
-    #[prost(uint64, tag = "6")]
-    pub capacity_msat: u64,
-    #[prost(uint64, tag = "7")]
-    pub local_msat: u64,
-    #[prost(uint64, tag = "8")]
-    pub remote_msat: u64,
-    /// The pending HTLCs in both directions. Their amount is in neither balance.
-    #[prost(uint64, tag = "9")]
-    pub pending_htlcs: u64,
-    #[prost(uint64, tag = "10")]
-    pub pending_msat: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetClusterTimelineRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ClusterTimeline {
-    /// Newest first, at most 500.
-    #[prost(message, repeated, tag = "1")]
-    pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
-    /// The time before which nothing is known.
-    #[prost(uint64, tag = "2")]
-    pub since_ms: u64,
-    /// The replicas that contributed nothing, because they did not respond or run a version before 0.8.0.
-    #[prost(uint64, repeated, tag = "3")]
-    pub missing_replicas: ::prost::alloc::vec::Vec<u64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ClusterEvent {
-    /// When a replica first noticed the event, by its clock. Each checks once a second.
-    #[prost(uint64, tag = "1")]
-    pub time_ms: u64,
-    /// One of: election, link_up, link_down, replica_up, replica_down, quorum_regained, quorum_lost, started.
-    #[prost(string, tag = "2")]
-    pub kind: ::prost::alloc::string::String,
-    /// A human-readable sentence.
-    #[prost(string, tag = "3")]
-    pub summary: ::prost::alloc::string::String,
-    /// An opaque name of what changed. An outage and its end have the same subject.
-    #[prost(string, tag = "4")]
-    pub subject: ::prost::alloc::string::String,
-    /// Orders the events of one subject without a clock. 0 if the subject has no such order.
-    #[prost(uint64, tag = "5")]
-    pub revision: u64,
-}
-/// Generated client implementations.
-pub mod console_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct ConsoleServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ConsoleServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> ConsoleServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ConsoleServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ConsoleServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns a ticket for a login link. For five minutes, `Login` accepts it in place of the caller's macaroon.
-        pub async fn create_login_ticket(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateLoginTicketRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateLoginTicketResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/CreateLoginTicket",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "CreateLoginTicket"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Exchanges a macaroon or a login ticket for a session token, which a client then sends in place of the macaroon. The
-        /// token is valid on every replica for 12 hours, has the macaroon's permissions, and works only for the JSON routes
-        /// of `mux.v1`. Needs no quorum.
-        pub async fn login(
-            &mut self,
-            request: impl tonic::IntoRequest<super::LoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status> {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/Login",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "Login"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns what the caller may do, and whether the called replica has a quorum.
-        pub async fn get_session(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSessionResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/GetSession",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetSession"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns the replicas, front nodes and alarms. The called replica queries all others, and needs no quorum.
-        pub async fn get_overview(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetOverviewRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetOverviewResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/GetOverview",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetOverview"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Sums the payments of consecutive intervals from the called replica's state. Needs no quorum.
-        pub async fn get_payment_series(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetPaymentSeriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetPaymentSeriesResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/GetPaymentSeries",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetPaymentSeries"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns the payment hash in a text that a person pasted. The invoice need not exist.
-        pub async fn parse_invoice_reference(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ParseInvoiceReferenceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ParseInvoiceReferenceResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/ParseInvoiceReference",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("mux.v1.ConsoleService", "ParseInvoiceReference"),
-                );
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns one invoice's events from the called replica's state, and its HTLCs that were recently failed back.
-        pub async fn get_invoice_timeline(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetInvoiceTimelineRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetInvoiceTimelineResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/GetInvoiceTimeline",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetInvoiceTimeline"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns one page of a CSV file with the invoices that finished in a period.
-        pub async fn export_invoices(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ExportInvoicesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportInvoicesResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/ExportInvoices",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "ExportInvoices"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Encodes a payment request as a QR code.
-        pub async fn get_qr_code(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetQrCodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetQrCodeResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/GetQrCode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "GetQrCode"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns the latest failed attempt of each webhook that the leader is still retrying.
-        pub async fn list_webhook_failures(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListWebhookFailuresRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListWebhookFailuresResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/ListWebhookFailures",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "ListWebhookFailures"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Drains any replica, whereas `ClusterService.Drain` drains the called one.
-        pub async fn drain_replica(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DrainReplicaRequest>,
-        ) -> std::result::Result<tonic::Response<super::DrainResponse>, tonic::Status> {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.ConsoleService/DrainReplica",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("mux.v1.ConsoleService", "DrainReplica"));
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod console_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ConsoleServiceServer.
-    #[async_trait]
-    pub trait ConsoleService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns a ticket for a login link. For five minutes, `Login` accepts it in place of the caller's macaroon.
-        async fn create_login_ticket(
-            &self,
-            request: tonic::Request<super::CreateLoginTicketRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateLoginTicketResponse>,
-            tonic::Status,
-        >;
-        /// Exchanges a macaroon or a login ticket for a session token, which a client then sends in place of the macaroon. The
-        /// token is valid on every replica for 12 hours, has the macaroon's permissions, and works only for the JSON routes
-        /// of `mux.v1`. Needs no quorum.
-        async fn login(
-            &self,
-            request: tonic::Request<super::LoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status>;
-        /// Returns what the caller may do, and whether the called replica has a quorum.
-        async fn get_session(
-            &self,
-            request: tonic::Request<super::GetSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSessionResponse>,
-            tonic::Status,
-        >;
-        /// Returns the replicas, front nodes and alarms. The called replica queries all others, and needs no quorum.
-        async fn get_overview(
-            &self,
-            request: tonic::Request<super::GetOverviewRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetOverviewResponse>,
-            tonic::Status,
-        >;
-        /// Sums the payments of consecutive intervals from the called replica's state. Needs no quorum.
-        async fn get_payment_series(
-            &self,
-            request: tonic::Request<super::GetPaymentSeriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetPaymentSeriesResponse>,
-            tonic::Status,
-        >;
-        /// Returns the payment hash in a text that a person pasted. The invoice need not exist.
-        async fn parse_invoice_reference(
-            &self,
-            request: tonic::Request<super::ParseInvoiceReferenceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ParseInvoiceReferenceResponse>,
-            tonic::Status,
-        >;
-        /// Returns one invoice's events from the called replica's state, and its HTLCs that were recently failed back.
-        async fn get_invoice_timeline(
-            &self,
-            request: tonic::Request<super::GetInvoiceTimelineRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetInvoiceTimelineResponse>,
-            tonic::Status,
-        >;
-        /// Returns one page of a CSV file with the invoices that finished in a period.
-        async fn export_invoices(
-            &self,
-            request: tonic::Request<super::ExportInvoicesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportInvoicesResponse>,
-            tonic::Status,
-        >;
-        /// Encodes a payment request as a QR code.
-        async fn get_qr_code(
-            &self,
-            request: tonic::Request<super::GetQrCodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetQrCodeResponse>,
-            tonic::Status,
-        >;
-        /// Returns the latest failed attempt of each webhook that the leader is still retrying.
-        async fn list_webhook_failures(
-            &self,
-            request: tonic::Request<super::ListWebhookFailuresRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListWebhookFailuresResponse>,
-            tonic::Status,
-        >;
-        /// Drains any replica, whereas `ClusterService.Drain` drains the called one.
-        async fn drain_replica(
-            &self,
-            request: tonic::Request<super::DrainReplicaRequest>,
-        ) -> std::result::Result<tonic::Response<super::DrainResponse>, tonic::Status>;
-    }
-    #[derive(Debug)]
-    pub struct ConsoleServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> ConsoleServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ConsoleServiceServer<T>
-    where
-        T: ConsoleService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/mux.v1.ConsoleService/CreateLoginTicket" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::create_login_ticket(service, request))
-                }
-                "/mux.v1.ConsoleService/Login" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::login(service, request))
-                }
-                "/mux.v1.ConsoleService/GetSession" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_session(service, request))
-                }
-                "/mux.v1.ConsoleService/GetOverview" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_overview(service, request))
-                }
-                "/mux.v1.ConsoleService/GetPaymentSeries" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_payment_series(service, request))
-                }
-                "/mux.v1.ConsoleService/ParseInvoiceReference" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::parse_invoice_reference(service, request))
-                }
-                "/mux.v1.ConsoleService/GetInvoiceTimeline" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_invoice_timeline(service, request))
-                }
-                "/mux.v1.ConsoleService/ExportInvoices" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::export_invoices(service, request))
-                }
-                "/mux.v1.ConsoleService/GetQrCode" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_qr_code(service, request))
-                }
-                "/mux.v1.ConsoleService/ListWebhookFailures" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::list_webhook_failures(service, request))
-                }
-                "/mux.v1.ConsoleService/DrainReplica" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::drain_replica(service, request))
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for ConsoleServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "mux.v1.ConsoleService";
-    impl<T> tonic::server::NamedService for ConsoleServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod inspection_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Neither call needs a quorum.
-    #[derive(Debug, Clone)]
-    pub struct InspectionServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl InspectionServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> InspectionServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InspectionServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            InspectionServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the balances of the front nodes' channels. Closed to applications. REST: GET /mux/v1/channels.
-        pub async fn list_channel_balances(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListChannelBalancesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListChannelBalancesResponse>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.InspectionService/ListChannelBalances",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("mux.v1.InspectionService", "ListChannelBalances"),
-                );
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-        /// Returns the elections, link moves and outages that the reachable replicas remember. Each keeps its last 500 events
-        /// in memory. REST: GET /mux/v1/timeline.
-        pub async fn get_cluster_timeline(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetClusterTimelineRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ClusterTimeline>,
-            tonic::Status,
-        > {
-            let path = http::uri::PathAndQuery::from_static(
-                "/mux.v1.InspectionService/GetClusterTimeline",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("mux.v1.InspectionService", "GetClusterTimeline"),
-                );
-            let req = req.map(crate::rpc::encode);
-            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod inspection_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with InspectionServiceServer.
-    #[async_trait]
-    pub trait InspectionService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the balances of the front nodes' channels. Closed to applications. REST: GET /mux/v1/channels.
-        async fn list_channel_balances(
-            &self,
-            request: tonic::Request<super::ListChannelBalancesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListChannelBalancesResponse>,
-            tonic::Status,
-        >;
-        /// Returns the elections, link moves and outages that the reachable replicas remember. Each keeps its last 500 events
-        /// in memory. REST: GET /mux/v1/timeline.
-        async fn get_cluster_timeline(
-            &self,
-            request: tonic::Request<super::GetClusterTimelineRequest>,
-        ) -> std::result::Result<tonic::Response<super::ClusterTimeline>, tonic::Status>;
-    }
-    /// Neither call needs a quorum.
-    #[derive(Debug)]
-    pub struct InspectionServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> InspectionServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for InspectionServiceServer<T>
-    where
-        T: InspectionService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/mux.v1.InspectionService/ListChannelBalances" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::list_channel_balances(service, request))
-                }
-                "/mux.v1.InspectionService/GetClusterTimeline" => {
-                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
-                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
-                    crate::rpc::IncomingCall::new(req, encodings, limits)
-                        .unary(&self.inner, |service, request| T::get_cluster_timeline(service, request))
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for InspectionServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "mux.v1.InspectionService";
-    impl<T> tonic::server::NamedService for InspectionServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

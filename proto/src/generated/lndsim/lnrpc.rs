@@ -392,6 +392,8 @@ pub struct Channel {
     pub initiator: bool,
     #[prost(string, tag = "19")]
     pub chan_status_flags: ::prost::alloc::string::String,
+    #[prost(int64, tag = "23")]
+    pub lifetime: i64,
     #[prost(message, optional, tag = "29")]
     pub local_constraints: ::core::option::Option<ChannelConstraints>,
     #[prost(message, optional, tag = "30")]
