@@ -48,6 +48,7 @@ fn a_settle_that_the_peer_does_not_sign_raises_money_at_stake() -> Case {
             assert_says(world, "MuxMoneyAtStake", &["a settled HTLC at alice is not final", "CRITICAL"])
                 .await;
         })
+        .also(&["MuxPaymentNearDeadline"])
         .remedy(async |world| {
             let hash: PaymentHash = world.take();
             world.limit(ALICE, Stage::Final).await;
@@ -68,7 +69,7 @@ fn a_hold_invoice_with_eight_blocks_left_raises_payment_near_deadline() -> Case 
             assert_says(
                 world,
                 "MuxPaymentNearDeadline",
-                &["alice will fail a held payment", "settle or cancel"],
+                &["an HTLC at alice is still unresolved", "settle or cancel"],
             )
             .await;
         })

@@ -24,7 +24,7 @@ entries! {
     PAYMENT_NEAR_DEADLINE = Entry::critical(
         "MuxPaymentNearDeadline",
         &[Area::Payments],
-        "Find the accepted invoice with `muxcli invoice list`, and settle or cancel it now.",
+        "If `muxcli invoice list` shows an accepted invoice, settle or cancel it now.",
     )
     .needs(&[Need::Quorum])
     .alert(MINUTE, &[Label::Node], "{job}: LND {node} will automatically fail a held payment within ten blocks")
@@ -59,7 +59,7 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     Check::Metric("mux_htlc_min_blocks_to_deadline", Condition::Below(10.0), |node, _| {
         let summary = format!(
-            "{node} will fail a held payment within ten blocks, because its invoice is neither settled nor canceled."
+            "A payment may fail within ten blocks, because an HTLC at {node} is still unresolved near its deadline."
         );
         PAYMENT_NEAR_DEADLINE.raise(summary).about(Label::Node, node)
     }),
