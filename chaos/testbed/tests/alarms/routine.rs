@@ -152,7 +152,7 @@ impl Watcher {
     fn report(&self, what: String, detail: &str) {
         let mut offences = self.offences.borrow_mut();
         if offences.iter().all(|(known, _)| *known != what) {
-            println!("OFFENCE: {what}");
+            println!("OFFENCE: {what}: {detail}");
             offences.push((what, detail.to_owned()));
         }
     }

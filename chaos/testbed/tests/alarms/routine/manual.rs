@@ -102,7 +102,10 @@ async fn run(world: &TestCluster, words: &[&str]) {
         if output.done() {
             return;
         }
-        let may_succeed = output.code == UNAVAILABLE || words.iter().any(|word| REPEATED.contains(word));
+        // A moved replica does not answer until it has checked its files.
+        let is_starting = output.err.contains("to move it, start it there first");
+        let may_succeed =
+            is_starting || output.code == UNAVAILABLE || words.iter().any(|word| REPEATED.contains(word));
         assert!(may_succeed && Instant::now() < deadline, "{}: {output:?}", words.join(" "));
         sleep(Duration::from_millis(500)).await;
     }

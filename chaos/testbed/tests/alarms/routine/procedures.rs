@@ -11,7 +11,7 @@ use mux_testbed::cluster::ports;
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use std::fs;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 /// The index of the node that joins and leaves.
@@ -230,6 +230,5 @@ async fn move_replica(world: &mut MonitoredCluster) {
     let text = fs::read_to_string(&config).unwrap().replace(&former.to_string(), &address.to_string());
     fs::write(config, text).unwrap();
     world.start_replicas(&[at]);
-    wait_until("the replica listens", || async { TcpStream::connect(address).await.ok() }).await;
     enter(world, &section(OPERATIONS, "Move a replica")).await;
 }

@@ -10,6 +10,9 @@ use std::time::Duration;
 /// The time after a replica's start in which a run of the checks may still have facts from before it.
 const START_MARGIN: Duration = Duration::from_secs(2);
 
+/// The time that a new voter has to apply the rest of the log, and to fetch the macaroons that it names.
+const JOIN_MARGIN: Duration = Duration::from_secs(30);
+
 #[derive(Debug)]
 struct Sighting {
     /// The entry's stated time, for which the finding is also remembered after its end.
@@ -35,6 +38,8 @@ pub(in crate::handlers) struct AlarmHistory {
     sightings: BTreeMap<String, Sighting>,
     reviewed_at: Duration,
     restarts: BTreeMap<ReplicaId, Restart>,
+    /// When this replica last saw that it was not a voter.
+    learner_at: Option<Duration>,
 }
 
 impl AlarmHistory {
@@ -53,6 +58,14 @@ impl AlarmHistory {
 
     pub(in crate::handlers) fn is_stopped(&self, id: ReplicaId) -> bool {
         self.restarts.get(&id) == Some(&Restart::Stopped)
+    }
+
+    /// Records this replica's role, and returns whether it is a learner or has only just been promoted.
+    pub(super) fn is_joining(&mut self, is_voter: bool, now: Duration) -> bool {
+        if !is_voter {
+            self.learner_at = Some(now);
+        }
+        self.learner_at.is_some_and(|at| now < at + JOIN_MARGIN)
     }
 
     /// Returns the replicas that are restarting. One that is ready, or has crashed after its start, no longer is.
@@ -133,6 +146,16 @@ mod tests {
             history.review(&mut found, Duration::from_secs(secs));
             let reviewed = found.first().map(|one| (one.severity, one.age.as_secs()));
             assert_eq!(reviewed, severity.map(|severity| (severity, age_secs)), "{secs}");
+        }
+    }
+
+    #[test]
+    fn a_replica_is_joining_only_as_a_learner_and_shortly_after_its_promotion() {
+        let mut history = AlarmHistory::default();
+        for (secs, is_voter, is_joining) in
+            [(0, true, false), (10, false, true), (39, true, true), (40, true, false)]
+        {
+            assert_eq!(history.is_joining(is_voter, Duration::from_secs(secs)), is_joining, "{secs}");
         }
     }
 

@@ -16,6 +16,9 @@ pub(super) const CHECKS: &[Check] =
 
 fn of_macaroons(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
     let id = facts.id;
+    let is_voter = context.consensus.status().borrow().members.get(&id).is_some_and(|member| member.voter);
+    // A new replica fetches the macaroons while it replays the log, so its first attempts may time out.
+    let is_joining = context.alarm_history.lock().is_joining(is_voter, context.wiring.clock.monotonic());
     let raise = |(alias, why): (String, String)| {
         let summary = format!(
             "Replica {id} may be unable to take over the link to {alias} or to pay, because it lacks the node's macaroon."
@@ -23,7 +26,7 @@ fn of_macaroons(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
         let remedy =
             "Start the other replicas, or run `muxcli front-node join` with the node's join file again.";
         let finding = GUARANTEE_OFF.raise(summary).about(Label::Cause, "no_macaroon");
-        finding.about_replica(id).about(Label::Node, &alias).detail(&why).remedy(remedy)
+        finding.about_replica(id).about(Label::Node, &alias).detail(&why).remedy(remedy).expected(is_joining)
     };
     context.joined.get().into_iter().flat_map(|joined| joined.missing()).map(raise).collect()
 }

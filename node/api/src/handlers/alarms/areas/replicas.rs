@@ -193,9 +193,12 @@ fn missing(replica: &ReplicaOverview, handshake: Option<HandshakeFailure>, is_ro
         return REPLICA_MISSING.raise(summary).remedy(remedy);
     }
     let state = if replica.reachable { "catching up or shutting down" } else { "unreachable" };
-    let is_joining = replica.reachable && !replica.voter;
+    // No quorum depends on a learner, and one that replays the log may be too busy to respond.
+    let is_joining = !replica.voter;
+    // This replica still gets the leader's heartbeats, so only the report is late. A lost leader soon loses its role.
+    let is_late = replica.leader && !replica.reachable;
     let summary = format!("The cluster cannot rely on replica {id}, because it is {state}.");
-    REPLICA_MISSING.raise(summary).expected(is_routine || is_joining)
+    REPLICA_MISSING.raise(summary).expected(is_routine || is_joining || is_late)
 }
 
 /// Returns the cause and the remedy.
@@ -241,11 +244,20 @@ mod tests {
             (true, false, None, true, true),
             (true, false, Some(HandshakeFailure::WrongClock(2)), true, false),
             (false, true, None, false, true),
-            (false, false, None, false, false),
+            (false, false, None, false, true),
+            (false, false, Some(HandshakeFailure::OtherCa), false, false),
         ] {
             let replica = ReplicaOverview { id: 2, voter, reachable, ..Default::default() };
             let found = missing(&replica, handshake, is_routine);
             assert_eq!(found.alarm.expected, is_expected, "{replica:?} {handshake:?} {is_routine}");
+        }
+    }
+
+    #[test]
+    fn a_replica_without_a_report_is_expected_only_while_it_still_leads() {
+        for leader in [true, false] {
+            let replica = ReplicaOverview { id: 1, voter: true, leader, ..Default::default() };
+            assert_eq!(missing(&replica, None, false).alarm.expected, leader);
         }
     }
 
