@@ -33,6 +33,16 @@ groups:
           summary: "{{ $labels.job }}: a replica is not ready; another failure may stop the cluster"
           runbook_url: deploy/runbooks/MuxReplicaMissing.md
 
+      - alert: MuxNoFaultTolerance
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxNoFaultTolerance",isolated=""}
+          or mux_alarm_active{name="MuxNoFaultTolerance"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the restored cluster has fewer than three voters, so one failure would stop it"
+          runbook_url: deploy/runbooks/MuxNoFaultTolerance.md
+
       - alert: MuxStateDiffers
         expr: |
           max by (job, namespace, peer) (mux_alarm_active{name="MuxStateDiffers",isolated=""}
@@ -168,6 +178,7 @@ groups:
         expr: |
           max by (job, namespace, certificate) (mux_alarm_active{name="MuxCertificateEnds",isolated=""}
           or mux_alarm_active{name="MuxCertificateEnds"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) < time()
           or (min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) - time() < 14 * 86400)
           and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 1h
@@ -175,6 +186,17 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} expires within 14 days, or has expired"
           runbook_url: deploy/runbooks/MuxCertificateEnds.md
+
+      - alert: MuxCertificateExpired
+        expr: |
+          max by (job, namespace, peer, certificate) (mux_alarm_active{name="MuxCertificateExpired",isolated=""}
+          or mux_alarm_active{name="MuxCertificateExpired"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          * on (job, namespace, peer) group_left (instance) (topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) group by (job, namespace, peer) (mux_alarm_active{name="MuxCertificateExpired"}))
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} of replica {{ or $labels.instance $labels.peer }} has expired, so new connections fail"
+          runbook_url: deploy/runbooks/MuxCertificateExpired.md
 
       - alert: MuxReloadFails
         expr: |
@@ -220,9 +242,9 @@ groups:
           max without (name, severity, area, peer) (mux_alarm_active{name="MuxRoomEnds"}
           and on (job, namespace, instance, peer) mux_replica_info)
           or label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")
-          or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")
           or (label_replace(mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
-          "what", "disk", "", ""))
+          "what", "disk", "", "")
+          or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", ""))
           and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 10m
         labels: {severity: warning}
@@ -297,21 +319,27 @@ groups:
 
       - alert: MuxProxyAway
         expr: |
-          label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
-          or mux_proxy_htlcs > 0 and mux_proxy_clients == 0
+          (label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
+          unless on () count(mux_proxy_seat_held == 0)
+          <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}))
+          or mux_proxy_htlcs > 0 and mux_proxy_clients == 0)
+          or on () (max by (job, namespace, node, what) (mux_alarm_active{name="MuxProxyAway",isolated=""}
+          or mux_alarm_active{name="MuxProxyAway"} unless on (job, namespace) mux_raft_has_quorum == 1))
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: HTLCs are failing or waiting because the proxy is disconnected from {{ $labels.client }}"
+          summary: "{{ or $labels.instance $labels.node }}: HTLCs are failing or waiting because the proxy is disconnected from {{ or $labels.client $labels.what }}"
           runbook_url: deploy/runbooks/MuxProxyAway.md
 
       - alert: MuxProxyNoStandby
         expr: |
-          mux_proxy_standbys == 0 and mux_proxy_seat_held == 1
+          (mux_proxy_standbys == 0 and mux_proxy_seat_held == 1)
+          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxProxyNoStandby",isolated=""}
+          or mux_alarm_active{name="MuxProxyNoStandby"} unless on (job, namespace) mux_raft_has_quorum == 1))
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the proxy has no standby, so a crash would fail payments"
+          summary: "{{ or $labels.instance $labels.node }}: the proxy has no standby, so a crash would fail payments"
           runbook_url: deploy/runbooks/MuxProxyNoStandby.md
 
       - alert: MuxFirewallDegraded
@@ -393,7 +421,7 @@ groups:
 
       - alert: MuxJournalNeedsBackup
         expr: |
-          (mux_proxy_journal_needs_backup == 1 or mux_proxy_log_copy_needs_backup == 1)
+          (mux_proxy_journal_needs_backup == 1)
           or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalNeedsBackup",isolated=""}
           or mux_alarm_active{name="MuxJournalNeedsBackup"} unless on (job, namespace) mux_raft_has_quorum == 1))
         for: 1m
@@ -478,12 +506,22 @@ groups:
           summary: "{{ $labels.job }}: only one path works for an active offer"
           runbook_url: deploy/runbooks/MuxOfferSinglePath.md
 
+      - alert: MuxOfferPathFails
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxOfferPathFails",isolated=""}
+          or mux_alarm_active{name="MuxOfferPathFails"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.node }} carries no requests for the active offers that name it"
+          runbook_url: deploy/runbooks/MuxOfferPathFails.md
+
       - alert: MuxMoneyAtStake
         expr: |
           max by (job, namespace, alarm, node) (mux_alarm_active{name="MuxMoneyAtStake",alarm!="in_doubt",isolated=""}
           or mux_alarm_active{name="MuxMoneyAtStake",alarm!="in_doubt"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
-          or label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
+          or sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
+          or (label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
           or label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
           or label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", ""))
           and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
@@ -503,6 +541,16 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: LND {{ $labels.node }} will automatically fail a held payment within ten blocks"
           runbook_url: deploy/runbooks/MuxPaymentNearDeadline.md
+
+      - alert: MuxCannotSend
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxCannotSend",isolated=""}
+          or mux_alarm_active{name="MuxCannotSend"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: outgoing payments fail, because no paying node can pay; muxcli status gives the cause"
+          runbook_url: deploy/runbooks/MuxCannotSend.md
 
       - alert: MuxPaymentInDoubt
         expr: |
@@ -530,7 +578,10 @@ groups:
 
       - alert: MuxPaymentStuck
         expr: |
-          max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600
+          max by (job, namespace) (mux_alarm_active{name="MuxPaymentStuck",isolated=""}
+          or mux_alarm_active{name="MuxPaymentStuck"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600)
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -572,3 +623,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a webhook event has been undelivered for 10 minutes, or became a dead letter"
           runbook_url: deploy/runbooks/MuxWebhookFails.md
+
+      - alert: MuxCriticalFinding
+        expr: |
+          max by (job, namespace, name) (mux_alarm_active{severity="critical",isolated=""})
+          unless on (namespace, name) label_replace(group by (namespace, alertname) (ALERTS{severity="critical"}), "name", "$1", "alertname", "(.+)")
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.name }} has a critical cause; muxcli status gives the remedy"
+          runbook_url: deploy/runbooks/MuxCriticalFinding.md
