@@ -95,8 +95,9 @@ async fn a_drain_that_times_out_reports_unfinished_steps_and_exits_without_losin
     for other in others {
         world.cluster.replicas[other].process.pause().unwrap();
     }
+    // `muxcli status` waits for the paused replicas, and the leader would release its streams in the meantime.
     wait_until("the leader reports that it has no quorum", || async {
-        (world.json(leader, &["status"]).await["quorum"] == false).then_some(())
+        (!world.cluster.replicas[leader].client.status().await.ok()?.quorum).then_some(())
     })
     .await;
     let short = SHORT.to_string();
