@@ -106,7 +106,7 @@ function banner({ tone, title, text }) {
 
 /**
  * @param {string} activity
- * @param {Message<"Headline"> | undefined} given A replica before version 0.9.0 sends none.
+ * @param {Message<"Headline"> | null | undefined} given A replica before version 0.9.0 sends none.
  */
 function headline(activity, given) {
   if (!given) return [];

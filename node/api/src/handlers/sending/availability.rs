@@ -44,7 +44,7 @@ pub(super) fn describe(availability: &Availability) -> Headline {
     let Availability { payers, halt, has_budget } = availability;
     let largest_msat = availability.largest_payment_msat();
     let (state, text) = if payers.is_empty() {
-        ("off", "Sending is off.".to_owned())
+        ("off", "No front node has the right to pay.".to_owned())
     } else if let Some(why) = halt {
         ("down", fails_because(why))
     } else if let Some(text) = total_failure(payers) {
@@ -102,7 +102,7 @@ mod tests {
             has_budget: true,
         };
         for (availability, state, text) in [
-            (with(&[]), "off", "Sending is off."),
+            (with(&[]), "off", "No front node has the right to pay."),
             (with(&[&alice]), "ok", "Sending payments of up to about 5,000 sat."),
             (with(&[&alice, &bob]), "degraded", "5,000 sat, but bob cannot pay (it is disabled)."),
             (with(&[&bob]), "down", "Outgoing payments fail, because bob cannot pay (it is disabled)."),
