@@ -93,6 +93,9 @@ const CHANNELS_UNKNOWN_AFTER: Duration = Duration::from_secs(300);
 /// Delay between attempts to take an occupied interceptor slot while there is no quorum.
 const DEGRADED_RETRY: Duration = Duration::from_secs(2);
 
+/// How long a replica that has just started waits for a quorum before it raises alarms about its own, older state.
+const FIRST_QUORUM_MAX: Duration = Duration::from_secs(30);
+
 /// Whether this replica has applied every entry that was committed when it regained the quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CatchUpState {
@@ -535,6 +538,8 @@ impl Supervisor {
         if self.client.is_some() && self.listed_at.elapsed() > CHANNELS_UNKNOWN_AFTER {
             self.channels_unknown();
         }
+        let is_starting = !self.raft.quorum && self.started.elapsed() < FIRST_QUORUM_MAX;
+        self.core.set_catching_up(is_starting || (self.raft.quorum && self.catch_up != CatchUpState::Done));
         self.with_core(LinkCore::tick);
         self.metrics.outstanding(self.core.held());
         self.verify_channels();

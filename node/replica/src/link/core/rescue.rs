@@ -30,6 +30,8 @@ const REPORT_RETRY_MS: MonotonicMs = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct RescueState {
     alarmed: BTreeMap<CircuitKey, BlockHeight>,
+    /// Whether the applied state may show HTLCs that have long been final.
+    is_catching_up: bool,
     /// Undecided on-chain HTLCs for which a log message has already been written.
     held_on_chain: BTreeSet<CircuitKey>,
     /// HTLCs that were settled on chain but are not yet recorded as on-chain in the Raft log. They are kept here
@@ -107,6 +109,11 @@ impl RescueRemedy {
 }
 
 impl LinkCore {
+    /// Delays the alarms, but no force-close, while this replica catches up with the Raft log.
+    pub(crate) fn set_catching_up(&mut self, is_catching_up: bool) {
+        self.rescue.is_catching_up = is_catching_up;
+    }
+
     /// Raises an alarm for each endangered HTLC, once per block, and force-closes its channel if that can collect it.
     pub(super) fn check_rescue(&mut self, state: &State, now: MonotonicMs) {
         self.log_holds_on_chain(state);
@@ -124,7 +131,7 @@ impl LinkCore {
         for htlc in endangered {
             let Htlc { key, hash, incoming_expiry, .. } = *htlc;
             let remedy = self.remedy_for(htlc);
-            if self.rescue.alarmed.insert(key, height) != Some(height) {
+            if !self.rescue.is_catching_up && self.rescue.alarmed.insert(key, height) != Some(height) {
                 self.outputs.push_back(LinkOutput::Alarm { key, hash, incoming_expiry, height, remedy });
             }
             if remedy == RescueRemedy::Close

@@ -63,6 +63,17 @@ fn a_channel_is_closed_before_lnd_can_fail_a_replay() {
 }
 
 #[test]
+fn a_replica_that_is_catching_up_delays_the_alarm_but_not_the_force_close() {
+    let mut rig = stranded();
+    rig.tell(|core, _, _| core.set_catching_up(true));
+    set_height(&mut rig, EXPIRY - 22);
+    assert_eq!((rig.alarms, rig.closed_channels.len()), (0, 1));
+    rig.tell(|core, _, _| core.set_catching_up(false));
+    rig.pass(50);
+    assert_eq!(rig.alarms, 1, "it does not wait for the next block");
+}
+
+#[test]
 fn a_connected_peer_gets_time_to_settle_off_chain_until_the_last_safe_block() {
     let mut rig = stranded();
     set_height(&mut rig, EXPIRY - 23);
