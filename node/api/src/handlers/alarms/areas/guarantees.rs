@@ -11,13 +11,13 @@ entries! {
         .old_query(r#"max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0"#);
 }
 
-pub(super) const CHECKS: &[Check] =
-    &[Check::Replica(|context, _| context.guarantee_findings()), Check::Replica(of_macaroons)];
+pub(super) const CHECKS: &[Check] = &[Check::Replica(of_replica)];
 
-fn of_macaroons(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
+/// While a new replica replays the log, it passes through old rotations, and its first attempts to fetch the macaroons
+/// may time out.
+fn of_replica(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
     let id = facts.id;
     let is_voter = context.consensus.status().borrow().members.get(&id).is_some_and(|member| member.voter);
-    // A new replica fetches the macaroons while it replays the log, so its first attempts may time out.
     let is_joining = context.alarm_history.lock().is_joining(is_voter, context.wiring.clock.monotonic());
     let raise = |(alias, why): (String, String)| {
         let summary = format!(
@@ -26,7 +26,9 @@ fn of_macaroons(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
         let remedy =
             "Start the other replicas, or run `muxcli front-node join` with the node's join file again.";
         let finding = GUARANTEE_OFF.raise(summary).about(Label::Cause, "no_macaroon");
-        finding.about_replica(id).about(Label::Node, &alias).detail(&why).remedy(remedy).expected(is_joining)
+        finding.about_replica(id).about(Label::Node, &alias).detail(&why).remedy(remedy)
     };
-    context.joined.get().into_iter().flat_map(|joined| joined.missing()).map(raise).collect()
+    let mut findings = context.guarantee_findings();
+    findings.extend(context.joined.get().into_iter().flat_map(|joined| joined.missing()).map(raise));
+    findings.into_iter().map(|one| if is_joining { one.expected(true) } else { one }).collect()
 }
