@@ -1,7 +1,5 @@
 //! One row of the table: a fault, the alarm that it raises, and the remedy.
 
-#![allow(dead_code, reason = "shared test code")]
-
 use crate::monitored::{MonitoredCluster, Step, boxed};
 use crate::observer::Surface;
 use crate::prometheus::Ranges;

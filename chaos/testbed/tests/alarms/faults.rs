@@ -1,7 +1,5 @@
 //! Faults and remedies that rows of several areas need.
 
-#![allow(dead_code, reason = "shared test code")]
-
 use crate::support::{SOON, TestCluster};
 use mux_proto::lndsim::v1::SetFlagsRequest;
 use mux_raft::machine::model::LND_INTERCEPT_DELTA;

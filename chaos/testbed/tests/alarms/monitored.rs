@@ -32,7 +32,6 @@ pub(crate) struct MonitoredCluster {
     /// Further flags for `muxcli status` and `muxcli doctor`, such as `--rpc`.
     pub(crate) muxcli_flags: Vec<String>,
     /// Present in a row with small volumes.
-    #[allow(dead_code, reason = "shared test code")]
     pub(crate) volumes: Option<Arc<SmallVolumes>>,
     kept: Vec<Box<dyn Any>>,
 }

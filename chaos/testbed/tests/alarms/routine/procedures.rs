@@ -180,6 +180,14 @@ async fn renew_lnd_certificate(world: &mut MonitoredCluster) {
 
 /// Returns when the proxy is connected again.
 async fn restart_lnd(world: &mut TestCluster, lnd: usize) {
+    // An invoice from just before the node was disabled can still bring an HTLC there, which makes the alarm true.
+    let newer = world.ledger.snapshot().len() + 2;
+    Box::pin(wait_until("the older invoices are paid", || async {
+        let fronts = world.cluster.replicas[0].client.status().await.ok()?.front_nodes;
+        let is_idle = fronts.iter().all(|front| !front.disabled || front.unresolved_htlcs == 0);
+        (is_idle && world.ledger.snapshot().len() > newer).then_some(())
+    }))
+    .await;
     world.step("LND restarts");
     world.cluster.lnds[lnd].process.terminate(SOON).await.unwrap();
     sleep(LND_DOWNTIME).await;
