@@ -1,8 +1,6 @@
 //! One row of the table: a fault, the alarm that it raises, and the remedy.
 
 use crate::monitored::{MonitoredCluster, Step, boxed};
-use crate::observer::Surface;
-use crate::prometheus::Ranges;
 use mux_testbed::cluster::ClusterOptions;
 
 /// The methods describe the fields, in the order in which the driver uses them.
@@ -10,11 +8,9 @@ pub(crate) struct Case {
     pub(crate) alarm: &'static str,
     pub(crate) options: fn(&mut ClusterOptions),
     pub(crate) volume_megabytes: Option<u64>,
-    pub(crate) ranges: Ranges,
     pub(crate) prepare: Option<Step>,
     pub(crate) standing: &'static [&'static str],
     pub(crate) cause: Option<Step>,
-    pub(crate) only_on: Option<&'static [Surface]>,
     pub(crate) also: &'static [&'static str],
     pub(crate) check: Option<Step>,
     pub(crate) remedy: Option<Step>,
@@ -28,11 +24,9 @@ impl Case {
             alarm,
             options: |_| {},
             volume_megabytes: None,
-            ranges: Ranges::ShortenedBelowADay,
             prepare: None,
             standing: &[],
             cause: None,
-            only_on: None,
             also: &[],
             check: None,
             remedy: None,
@@ -51,11 +45,6 @@ impl Case {
         Self { volume_megabytes: Some(megabytes), ..self }
     }
 
-    /// Chooses which ranges of Prometheus's rules are shortened.
-    pub(crate) fn ranges(self, ranges: Ranges) -> Self {
-        Self { ranges, ..self }
-    }
-
     /// Completes the set-up. The alarm must be absent afterwards.
     pub(crate) fn prepare(self, step: impl AsyncFnOnce(&mut MonitoredCluster) + 'static) -> Self {
         Self { prepare: Some(boxed(step)), ..self }
@@ -69,11 +58,6 @@ impl Case {
     /// Causes the real condition. The alarm's time counts from the end of this step.
     pub(crate) fn cause(self, step: impl AsyncFnOnce(&mut MonitoredCluster) + 'static) -> Self {
         Self { cause: Some(boxed(step)), ..self }
-    }
-
-    /// Expects the alarm on fewer surfaces than usual, because the fault takes the others down.
-    pub(crate) fn only_on(self, surfaces: &'static [Surface]) -> Self {
-        Self { only_on: Some(surfaces), ..self }
     }
 
     /// Lists the other alarms that the fault may raise. They must clear too.

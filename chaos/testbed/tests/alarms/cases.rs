@@ -52,9 +52,7 @@ fn every_row_has_a_known_alarm_a_cause_and_a_remedy() {
     for (name, row) in all() {
         let case = row();
         assert!(case.cause.is_some() && case.remedy.is_some(), "{name} needs a cause and a remedy");
-        let (usual, fewer) = (Entry::of(case.alarm).surfaces, case.only_on);
-        let surfaces = fewer.unwrap_or(usual);
-        assert!(!surfaces.is_empty() && surfaces.iter().all(|one| usual.contains(one)), "{name}");
+        assert!(!Entry::of(case.alarm).surfaces.is_empty(), "{name}");
         assert_eq!(case.volume_megabytes.is_some(), name.contains("small_volume"), "{name}");
     }
 }

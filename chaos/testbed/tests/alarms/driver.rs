@@ -4,6 +4,7 @@ use crate::case::Case;
 use crate::entry::{Entry, FOR_MAX};
 use crate::monitored::{MonitoredCluster, Step};
 use crate::observer::{Finding, METRIC_REFRESH, Observer, Reading, Surface};
+use crate::prometheus::Ranges;
 use crate::support::{cluster_permit, slow_elections};
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -29,7 +30,7 @@ async fn start_and_follow(case: Case) {
             return;
         }
     }
-    let started = MonitoredCluster::start(case.ranges, |options| {
+    let started = MonitoredCluster::start(Ranges::ShortenedBelowADay, |options| {
         (options.replicas, options.lnds, options.lnd_proxies) = (1, 1, true);
         if let Some(volumes) = volumes.clone() {
             options.site = volumes;
@@ -48,8 +49,7 @@ async fn start_and_follow(case: Case) {
 
 async fn follow(world: &mut MonitoredCluster, case: Case) {
     let (alarm, standing) = (case.alarm, case.standing);
-    let mut entry = Entry::of(alarm);
-    entry.surfaces = case.only_on.unwrap_or(entry.surfaces);
+    let entry = Entry::of(alarm);
 
     perform(world, "the set-up", case.prepare).await;
     world.wait_scraped().await;

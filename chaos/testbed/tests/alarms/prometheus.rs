@@ -24,17 +24,13 @@ const DAY_S: u64 = 86_400;
 pub(crate) enum Ranges {
     AsShipped,
     ShortenedBelowADay,
-    /// Also `[1d]` and `offset 1d`, so that the cluster seems to have run for a day.
-    Shortened,
 }
 
 impl Ranges {
     fn apply(self, rules: &str) -> String {
-        let shortened = match self {
-            Self::AsShipped => return rules.to_owned(),
-            Self::ShortenedBelowADay => SHORT_S..DAY_S,
-            Self::Shortened => SHORT_S..u64::MAX,
-        };
+        if self == Self::AsShipped {
+            return rules.to_owned();
+        }
         let mut parts = rules.split('[');
         let mut text = parts.next().unwrap().to_owned();
         for part in parts {
@@ -42,13 +38,13 @@ impl Ranges {
             let is_lookup =
                 text.rsplit_once("last_over_time(").is_some_and(|(_, since)| !since.contains(')'));
             match part.split_once(']').and_then(|(range, rest)| Some((seconds(range)?, rest))) {
-                Some((length, rest)) if shortened.contains(&length) && !is_lookup => {
+                Some((length, rest)) if (SHORT_S..DAY_S).contains(&length) && !is_lookup => {
                     text += &format!("[{SHORT_S}s]{rest}");
                 }
                 _ => text += &format!("[{part}"),
             }
         }
-        if self == Self::Shortened { text.replace("offset 1d", &format!("offset {SHORT_S}s")) } else { text }
+        text
     }
 }
 
@@ -177,7 +173,5 @@ async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Value> {
 fn shortening_the_rules_changes_only_ranges_that_prolong_an_alert() {
     let rules = r#"rate(a{b=~"[.]"}[5m]) or (last_over_time(c[1h])) or d[5s] or e[1d] or f offset 1d"#;
     assert_eq!(Ranges::AsShipped.apply(rules), rules);
-    let below_a_day = rules.replace("5m", "15s");
-    assert_eq!(Ranges::ShortenedBelowADay.apply(rules), below_a_day);
-    assert_eq!(Ranges::Shortened.apply(rules), below_a_day.replace("1d", "15s"));
+    assert_eq!(Ranges::ShortenedBelowADay.apply(rules), rules.replace("5m", "15s"));
 }
