@@ -176,7 +176,10 @@ impl Sender {
 
     /// Commits a command, and proposes it again until the deadline if its outcome is unknown.
     pub async fn commit(&self, command: SendingCommand, deadline: Instant) -> Result<(), SendError> {
-        let command = Command::Sending(Box::new(command));
+        self.propose(Command::Sending(Box::new(command)), deadline).await
+    }
+
+    async fn propose(&self, command: Command, deadline: Instant) -> Result<(), SendError> {
         let mut is_unknown = false;
         loop {
             let why = match timeout_at(deadline, self.consensus.propose(command.clone(), None)).await {

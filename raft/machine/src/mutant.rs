@@ -115,6 +115,7 @@ mutants! {
     SendStartsAgain "send-starts-again" "A repeated proposal starts a payment again after it has failed.",
     SendTracksStale "send-tracks-stale" "A payment is reported as failed or unknown without a read barrier.",
     SendIgnoresReserved "send-ignores-reserved" "A budget does not count its payments in flight.",
+    SendCountsFailedParts "send-counts-failed-parts" "A payment counts with its whole amount although the payee failed one of its parts.",
     RestoreSkipsUnconfirmed "restore-skips-unconfirmed" "A restore ignores a payment whose final resolution reached no journal.",
     RestoreVoidsNothing "restore-voids-nothing" "A restored cluster accepts stateless invoices that may have been paid in a gap.",
     RestoreForgetsHolds "restore-forgets-holds" "A restore ignores that a hold invoice was accepted after the backup.",

@@ -1,11 +1,12 @@
 //! The commands for outgoing payments in a fixture's log.
 
+use mux_raft::machine::extension::CommandExtension;
 use mux_raft::machine::sending::*;
 use mux_raft::machine::{Command, State};
 use mux_raft::types::{Msat, Preimage};
 
 /// Returns every kind of command. One payment succeeds at its second attempt, one is over budget, one is resolved, and
-/// one stays in flight.
+/// one stays in flight. The payee of an adopted one settles only a part.
 pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
     let node = state.front_nodes().next().unwrap().node;
     let (hash, tag) = (|number| Preimage([number; 32]).payment_hash(), |number| AttemptTag([number; 16]));
@@ -68,5 +69,17 @@ pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
         SendingCommand::SetExclusive { node, is_exclusive: true },
         SendingCommand::NoteDeclined { root_key: 77, hashes: [(&hash(8)).into()].into() },
     ];
-    commands.into_iter().map(|command| Command::Sending(Box::new(command))).collect()
+    let commands = commands.into_iter().map(|command| Command::Sending(Box::new(command)));
+    commands.chain([partly_settled(7)]).collect()
+}
+
+fn partly_settled(number: u8) -> Command {
+    let (preimage, tag) = (Preimage([number; 32]), AttemptTag([number; 16]));
+    let hash = preimage.payment_hash();
+    let outcome =
+        Outcome::Succeeded(Success { preimage, fee_msat: Msat(7), htlcs: vec![5], is_foreign: true });
+    let mut extension = CommandExtension::default();
+    extension.sent_msat = Some(Msat(0));
+    Command::Sending(Box::new(SendingCommand::EndAttempt { hash, tag, outcome, next: None }))
+        .with_extension(extension)
 }

@@ -130,6 +130,32 @@ fn a_hash_has_one_open_attempt_and_is_paid_once() {
 }
 
 #[test]
+fn a_partly_settled_payment_counts_with_its_settled_parts_from_level_13_on_and_after_retention() {
+    for (feature_level, sent_msat) in [(level::APPLICATIONS, 1_000), (level::SENT_AMOUNTS, 400)] {
+        let mut world = MachineHarness::auto(1).at_level(feature_level);
+        world.sending(budget(SHOP, "shop"));
+        world.sending(start(1, 1, 1_000, 0));
+        let ending = |msat| world.state.attempt_end(end(1, 1, paid(1), None), Some(Msat(msat)));
+        assert_eq!(ending(1_000).extension(), None, "a whole payment keeps the released encoding");
+        let command = ending(400);
+        assert!(command.level() <= feature_level);
+        assert_eq!(world.run(command), Reply::Done);
+        let totals = SendingTotals { succeeded: 1, sent_msat, fees_msat: 10, ..Default::default() };
+        assert_eq!(world.state.sending_totals(), totals);
+        assert_eq!(world.state.budgets()[&SHOP].spent_msat(world.time_ms), sent_msat + 10);
+
+        world.run(Command::raise_feature_level());
+        world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
+        for _ in 0..4 {
+            let payment = world.payment(1);
+            assert_eq!((payment.amount_msat, payment.sent_msat()), (Msat(1_000), Msat(sent_msat)));
+            world.jump(2 * HOUR_MS);
+        }
+        assert_eq!(world.payment(1).order.payment_request, "");
+    }
+}
+
+#[test]
 fn a_delayed_proposal_cannot_revive_a_failed_payment() {
     let mut world = with_budget();
     world.sending(start(1, 1, 1_000, 0));

@@ -70,7 +70,11 @@ async fn export(
         let written = format::write(&own, &page.entries, file_format, resumed.is_none());
         Ok(written.map(|written| ExportLedgerResponse {
             next_cursor: page.next.map(|next| next.to_string()).unwrap_or_default(),
-            notes: caveats.notes,
+            notes: caveats
+                .notes
+                .into_iter()
+                .chain(page.entries.iter().filter_map(Entry::partial_note))
+                .collect(),
             closed: cursor.is_closed,
             reached_ms: page.reached_ms,
             ..written

@@ -5,6 +5,7 @@ use crate::LOG_INDEX;
 use crate::tls_net::causes;
 use futures::stream;
 use mux_machine::types::PaymentHash;
+use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lndapi::routerrpc::{
@@ -176,6 +177,18 @@ impl PaymentClient {
         request.metadata_mut().insert("macaroon", value);
         Ok(request)
     }
+}
+
+/// Returns what a payment's settled HTLCs took from the channels, with their fees, or `None` if the record does not show
+/// that. LND reports SUCCEEDED and the whole `value_msat` even if the payee has failed some parts.
+#[must_use]
+pub fn settled_msat(payment: &Payment) -> Option<u64> {
+    let mut settled = payment.htlcs.iter().filter(|htlc| htlc.status() == HtlcStatus::Succeeded);
+    let sum = settled.try_fold(0_u64, |sum, htlc| {
+        let amount_msat = u64::try_from(htlc.route.as_ref()?.total_amt_msat).ok();
+        sum.checked_add(amount_msat.filter(|msat| *msat > 0)?)
+    });
+    sum.filter(|msat| *msat > 0)
 }
 
 /// Returns whether LND or its proxy answered a call with this error. The request has then been processed, and cannot

@@ -2,9 +2,8 @@
 
 use anyhow::bail;
 use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use muxd_front_node::TAG_RECORD;
+use muxd_front_node::{TAG_RECORD, settled_msat};
 use std::collections::BTreeMap;
 
 pub(super) const DAY_S: u64 = 86_400;
@@ -133,9 +132,6 @@ fn has_ended(payment: &Payment) -> bool {
 /// Returns what a payment that succeeded cost, if its record shows that. In a listing without hops, LND's SQL store
 /// reports every fee as 0, but it still has the amount of each HTLC.
 fn cost_msat(payment: &Payment) -> Option<u64> {
-    let settled = payment.htlcs.iter().filter(|htlc| htlc.status() == HtlcStatus::Succeeded);
-    let amounts = settled.flat_map(|htlc| &htlc.route).map(|route| route.total_amt_msat.unsigned_abs());
-    let (sent_msat, value_msat) = (amounts.fold(0, u64::saturating_add), payment.value_msat.unsigned_abs());
-    let is_known = payment.fee_msat != 0 || sent_msat >= value_msat;
-    is_known.then(|| sent_msat.max(value_msat.saturating_add(payment.fee_msat.unsigned_abs())))
+    let whole_msat = payment.value_msat.unsigned_abs().saturating_add(payment.fee_msat.unsigned_abs());
+    settled_msat(payment).or_else(|| (payment.fee_msat != 0).then_some(whole_msat))
 }

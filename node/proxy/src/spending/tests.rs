@@ -87,6 +87,23 @@ fn a_fee_that_lnd_omits_is_taken_from_the_htlcs_or_else_counts_as_the_fee_limit(
 }
 
 #[test]
+fn a_partly_settled_payment_counts_with_its_settled_htlcs() {
+    let htlc = |status: HtlcStatus| HtlcAttempt {
+        status: status.into(),
+        route: Some(Route { total_amt_msat: 205, ..Route::default() }),
+        ..HtlcAttempt::default()
+    };
+    // The fee is 0 in a listing without hops.
+    for fee_msat in [5, 0] {
+        let mut ledger = Ledger::new(600, 1_000);
+        ledger.charge(&[1], 500, NOW_S).unwrap();
+        let htlcs = vec![htlc(HtlcStatus::Succeeded), htlc(HtlcStatus::Failed)];
+        ledger.observe(&Payment { htlcs, ..record(1, PaymentStatus::Succeeded, 400, fee_msat) });
+        assert!(ledger.has_room(795, NOW_S) && !ledger.has_room(796, NOW_S));
+    }
+}
+
+#[test]
 fn a_restarted_proxy_counts_the_clusters_payments_that_lnd_lists() {
     let mut ledger = Ledger::new(600, 1_000);
     ledger.observe(&record(1, PaymentStatus::Succeeded, 100, 5));

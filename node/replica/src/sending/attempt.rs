@@ -16,9 +16,10 @@ use mux_raft::machine::sending::{
     AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, SendingCommand,
 };
 use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::{NodePubkey, PaymentHash, Scope};
+use mux_raft::types::{Msat, NodePubkey, PaymentHash, Scope};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::{HOLDS_CALL, PaymentClient, is_refusal};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
@@ -47,6 +48,8 @@ struct AttemptTracker<'a> {
     tried: &'a mut Vec<Grant>,
     /// The grant of the request that this process has sent, unless it was final.
     restriction: Option<Grant>,
+    /// What the payee received, according to the record that proved the success.
+    sent_msat: &'a OnceLock<Msat>,
 }
 
 impl Sender {
@@ -64,7 +67,9 @@ impl Sender {
         loop {
             let closed = self.watches.lock().track(hash, request.tag);
             let (fate, tried) = (RequestDelivery::Pending, tried.entry(request.node).or_default());
-            let tracker = AttemptTracker { sender: self, hash, request, fate, tried, restriction: None };
+            let sent_msat = &OnceLock::new();
+            let tracker =
+                AttemptTracker { sender: self, hash, request, fate, tried, restriction: None, sent_msat };
             let Some(outcome) = closed.run_until_cancelled(Box::pin(tracker.run(permit))).await else {
                 return;
             };
@@ -82,7 +87,7 @@ impl Sender {
                 return;
             }
             let next = Box::pin(self.plan_next(&hash, request.tag, &outcome)).await;
-            self.end_attempt(&hash, request.tag, outcome, next).await;
+            self.end_attempt(&hash, request.tag, (outcome, sent_msat.get().copied()), next).await;
             let Some(next) = next.filter(|next| self.open_payment(&hash, next.tag).is_some()) else { return };
             request = next;
         }
@@ -121,7 +126,7 @@ impl Sender {
         &self,
         hash: &PaymentHash,
         tag: AttemptTag,
-        outcome: Outcome,
+        (outcome, sent_msat): (Outcome, Option<Msat>),
         next: Option<AttemptRequest>,
     ) {
         let failure = match &outcome {
@@ -130,9 +135,11 @@ impl Sender {
         };
         let command = SendingCommand::EndAttempt { hash: *hash, tag, outcome, next };
         while self.open_payment(hash, tag).is_some() {
+            // The feature level may have risen since the last try.
+            let end = self.read(|state| state.attempt_end(command.clone(), sent_msat));
             if failure.is_some() && self.read(State::needs_payment_reconciliation) {
                 sleep(POLL_INTERVAL).await;
-            } else if self.commit(command.clone(), Instant::now() + COMMIT_TIMEOUT).await.is_err() {
+            } else if self.propose(end, Instant::now() + COMMIT_TIMEOUT).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             } else if let Some(why) = &failure {
                 tracing::info!(payment_hash = %hash, "an attempt of an outgoing payment failed: {why}");
@@ -296,6 +303,7 @@ impl AttemptTracker<'_> {
         if let Some(record) = record.as_ref().filter(|record| record.status() == PaymentStatus::InFlight) {
             self.sender.watches.lock().note_htlcs(tag, &record.htlcs);
         }
+        let sent_msat = record.as_ref().and_then(records::sent_msat);
         let record = record
             .map(|record| PaymentRecord { tag: self.sender.own_tag(&record), ..records::record(record) });
         let is_logged = self.sender.read(|state| {
@@ -317,6 +325,9 @@ impl AttemptTracker<'_> {
         match &verdict {
             Verdict::Confirmed => watches.confirm(tag),
             Verdict::Unclear(why) => watches.doubt(tag, why),
+            Verdict::Ended(Outcome::Succeeded(_)) if let Some(msat) = sent_msat => {
+                self.sent_msat.get_or_init(|| msat);
+            }
             Verdict::Ended(_) | Verdict::NeedsFence => {}
         }
         verdict

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-const PAGE_SIZE: u64 = 1_000;
+pub(super) const PAGE_SIZE: u64 = 1_000;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,6 +32,7 @@ struct FoundAttempt {
     node: NodePubkey,
     payment: NewPayment,
     status: RecordStatus,
+    sent_msat: Option<Msat>,
 }
 
 impl FoundAttempt {
@@ -223,8 +224,9 @@ impl Sender {
                 if self.find(new.hash).await?.is_some_and(|known| known.success().is_some()) {
                     continue;
                 }
+                let sent_msat = records::sent_msat(&payment);
                 let PaymentRecord { status, .. } = records::record(payment);
-                let found = FoundAttempt { node: *node, payment: new, status };
+                let found = FoundAttempt { node: *node, payment: new, status, sent_msat };
                 if all.get(&found.payment.hash).is_none_or(|other| other.weight() < found.weight()) {
                     all.insert(found.payment.hash, found);
                 }
@@ -233,7 +235,8 @@ impl Sender {
     }
 
     /// Records a payment unless the state already agrees with it, and returns whether it did.
-    async fn adopt(&self, FoundAttempt { node, payment, status }: FoundAttempt) -> Result<bool, SendError> {
+    async fn adopt(&self, found: FoundAttempt) -> Result<bool, SendError> {
+        let FoundAttempt { node, payment, status, sent_msat } = found;
         let (hash, tag) = (payment.hash, payment.id);
         let known = self.find(hash).await?;
         let is_open = known.as_ref().is_some_and(|known| known.end.is_none());
@@ -245,7 +248,8 @@ impl Sender {
         if let RecordStatus::Succeeded(success) = status {
             let end =
                 SendingCommand::EndAttempt { hash, tag, outcome: Outcome::Succeeded(success), next: None };
-            self.commit(end, Instant::now() + CALL_TIMEOUT).await?;
+            let end = self.read(|state| state.attempt_end(end, sent_msat));
+            self.propose(end, Instant::now() + CALL_TIMEOUT).await?;
         }
         Ok(true)
     }

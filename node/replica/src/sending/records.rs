@@ -14,7 +14,7 @@ use mux_raft::machine::sending::{
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{Msat, NodePubkey, Preimage};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
-use muxd_front_node::TAG_RECORD;
+use muxd_front_node::{TAG_RECORD, settled_msat};
 use muxd_lightning::wrapper;
 use prost::Message as _;
 
@@ -65,6 +65,11 @@ pub(super) fn restrict_paths(
 /// Returns the tag of the attempt that created LND's record, if the cluster did.
 pub fn tag_of(payment: &Payment) -> Option<AttemptTag> {
     payment.first_hop_custom_records.get(&TAG_RECORD)?.as_ref().try_into().ok().map(AttemptTag)
+}
+
+/// Returns what the payee has received according to LND's record, which must have its hops.
+pub fn sent_msat(payment: &Payment) -> Option<Msat> {
+    settled_msat(payment)?.checked_sub(payment.fee_msat.try_into().ok()?).map(Msat)
 }
 
 pub(super) fn record(payment: Payment) -> PaymentRecord {

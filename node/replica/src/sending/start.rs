@@ -249,7 +249,7 @@ impl Sender {
         }
         let failure =
             failure(FailureReason::Canceled, "the call ended or timed out before the payment was sent");
-        self.end_attempt(&hash, id, Outcome::Failed(failure), None).await;
+        self.end_attempt(&hash, id, (Outcome::Failed(failure), None), None).await;
     }
 
     /// Returns the call's payment after it has ended, or else the payment that a concurrent call started.

@@ -205,15 +205,22 @@ impl State {
         }
     }
 
-    /// Executes a base command, and then applies the fields of its extension unless the command was rejected.
+    /// Executes a base command with the fields of its extension, which have no effect if the command is rejected.
     fn execute_extended(
         &mut self,
         step: &mut ApplyEffects,
         command: &Command,
         extension: Option<&CommandExtension>,
     ) -> Reply {
-        let reply = self.execute(step, command);
-        if let Some(CommandExtension { offer_payments }) = extension
+        let reply = match (command, extension) {
+            (Command::Sending(command), Some(extension)) => {
+                let mut handler = self.sending(step);
+                handler.sent_msat = extension.sent_msat;
+                handler.execute_sending(command)
+            }
+            _ => self.execute(step, command),
+        };
+        if let Some(CommandExtension { offer_payments, sent_msat: _ }) = extension
             && !matches!(reply, Reply::Rejected(_))
         {
             for (htlc, payment) in command.htlcs().iter().zip(offer_payments) {

@@ -24,7 +24,7 @@ use super::offers::OfferPayment;
 use super::pruning::PruningProgress;
 use super::recovery::Lineage;
 use super::shares::Shares;
-use crate::types::ApplicationId;
+use crate::types::{ApplicationId, Msat};
 use serde::{Deserialize, Serialize};
 
 tagged_struct! {
@@ -33,6 +33,8 @@ tagged_struct! {
     pub struct CommandExtension {
         /// For each of the command's HTLCs, in order: what its payer asked of a BOLT 12 offer.
         2 => pub offer_payments: Vec<Option<OfferPayment>>,
+        /// For the successful end of an outgoing payment: what the payee received, unless that is the payment's amount.
+        30 => pub sent_msat: Option<Msat>,
     }
 }
 
@@ -44,6 +46,8 @@ tagged_struct! {
         2 => pub offer_payment: Option<OfferPayment>,
         /// For an outgoing payment: the application that sent it.
         4 => pub owner: Option<ApplicationId>,
+        /// For an outgoing payment: what the payee received, unless that is the payment's amount.
+        30 => pub sent_msat: Option<Msat>,
     }
 }
 
@@ -99,7 +103,7 @@ impl ExtendedCommand {
     /// Returns the highest feature level that the base command or a field of the extension needs.
     pub(super) fn level(&self) -> u16 {
         // Every field is named, so that a new one does not compile until it has a level.
-        let CommandExtension { offer_payments: _ } = &self.extension;
+        let CommandExtension { offer_payments: _, sent_msat: _ } = &self.extension;
         self.base.level().max(level::EXTENSIONS)
     }
 }

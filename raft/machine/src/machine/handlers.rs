@@ -69,6 +69,7 @@ impl State {
         SendingHandler {
             level: self.feature_level(),
             earlier_sequence: self.payment_sequence(),
+            sent_msat: None,
             date_ms: self.date_ms(),
             time_ms: self.core.time_ms,
             nodes: FrontNodeView::of(&self.core, &self.extended.front_nodes),

@@ -5,6 +5,7 @@
 //! | an HTLC's [`OfferPayment`] | the custom record [`OFFER_RECORD`] | [`CommandExtension::offer_payments`] |
 //! | an invoice's [`OfferPayment`] | hexadecimal, in `payment_request` | [`RecordExtension::offer_payment`] |
 //! | an outgoing payment's owner | the lower half of `root_key` | [`RecordExtension::owner`] |
+//! | what a payee received, if that is not the payment's amount | eight bytes in the `options` of a payment that succeeded | [`RecordExtension::sent_msat`] |
 //! | an invoice's owner | a bit of `key_epoch`, and four bytes of the payment secret | the same, because payers return it |
 //! | an [`OfferCommand`] | a variant of [`ApplicationCommand`] | the same |
 //!
@@ -20,7 +21,7 @@ use super::model::{Invoice, InvoiceKind, InvoiceTerms};
 use super::offers::{OfferCommand, OfferPayment};
 use super::parts::{CustomRecords, Part};
 use super::sending::OutgoingPayment;
-use crate::types::{ApplicationId, NodePubkey, PaymentSecret, SessionId};
+use crate::types::{ApplicationId, Msat, NodePubkey, PaymentSecret, SessionId};
 use std::ops::Range;
 
 /// The type of the record that holds an [`OfferPayment`]. A payer's custom records start at 65,536.
@@ -76,6 +77,20 @@ impl Invoice {
     }
 }
 
+impl OutgoingPayment {
+    pub(super) fn differing_sent_msat(&self) -> Option<Msat> {
+        let bytes = <[u8; 8]>::try_from(self.order.options.as_slice()).ok()?;
+        self.success().map(|_| Msat(u64::from_be_bytes(bytes)))
+    }
+
+    /// Has no effect unless the payment has succeeded.
+    pub(super) fn set_sent_msat(&mut self, sent: Msat) {
+        if self.success().is_some() {
+            self.order.options = sent.0.to_be_bytes().to_vec();
+        }
+    }
+}
+
 impl InvoiceTerms {
     /// The bit of `key_epoch` that is set if an application owns the invoice.
     pub const OWNED: u8 = 0x80;
@@ -121,17 +136,21 @@ impl RecordExtension {
 
     /// Returns the extension with which a cluster at this feature level stores an outgoing payment.
     pub(super) fn of_payment(feature_level: u16, payment: &OutgoingPayment) -> Self {
-        Self { owner: payment.owner().filter(|_| feature_level >= level::EXTENSIONS), ..Self::default() }
+        let owner = payment.owner().filter(|_| feature_level >= level::EXTENSIONS);
+        Self { owner, sent_msat: payment.differing_sent_msat(), ..Self::default() }
     }
 
     /// Clears the old encoding of this extension's values, before a record is stored.
     pub(super) fn remove_from_record(&self, record: &mut ArchiveRecord) {
         match record {
             ArchiveRecord::Invoice(archived) => self.remove_from_invoice(&mut archived.invoice),
-            ArchiveRecord::Payment(payment) | ArchiveRecord::RefusedPayment(payment)
-                if self.owner.is_some() =>
-            {
-                payment.root_key = 0;
+            ArchiveRecord::Payment(payment) | ArchiveRecord::RefusedPayment(payment) => {
+                if self.owner.is_some() {
+                    payment.root_key = 0;
+                }
+                if self.sent_msat.is_some() {
+                    payment.order.options = Vec::new();
+                }
             }
             _ => {}
         }
@@ -153,6 +172,9 @@ impl RecordExtension {
                 if let Some(owner) = self.owner {
                     payment.root_key = owner.budget_key();
                 }
+                if let Some(sent_msat) = self.sent_msat {
+                    payment.set_sent_msat(sent_msat);
+                }
                 Ok(())
             }
             _ if self.is_empty() => Ok(()),
@@ -161,7 +183,8 @@ impl RecordExtension {
     }
 
     pub(super) fn copy_to_invoice(&self, invoice: &mut Invoice) -> Result<(), DecodeError> {
-        if self.owner.is_some() || (self.offer_payment.is_some() && !invoice.can_take_offer_payment()) {
+        let is_of_payment = self.owner.is_some() || self.sent_msat.is_some();
+        if is_of_payment || (self.offer_payment.is_some() && !invoice.can_take_offer_payment()) {
             return Err(MISPLACED);
         }
         if let Some(payment) = &self.offer_payment {
@@ -194,7 +217,7 @@ impl Command {
         } else {
             Self::OfferHtlcsWithRecords { node, session, offers: htlcs, records }
         };
-        base.with_extension(CommandExtension { offer_payments })
+        base.with_extension(CommandExtension { offer_payments, ..CommandExtension::default() })
     }
 
     /// Returns the HTLCs that the command proposes.

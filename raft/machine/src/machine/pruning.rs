@@ -15,7 +15,7 @@ use super::index::TOMBSTONE_SLACK_MS;
 use super::level;
 use super::model::InvoiceState;
 use super::reply::{Reply, invalid};
-use super::sending::{Outcome, OutgoingPayment, PaymentEnd, PaymentOrder};
+use super::sending::{Outcome, OutgoingPayment, PaymentEnd};
 use super::state::State;
 use crate::types::LogTimeMs;
 use serde::{Deserialize, Serialize};
@@ -212,7 +212,7 @@ impl ArchiveHandler<'_> {
             return;
         };
         (*archived_at_ms, success.htlcs) = (self.records.core.time_ms, Vec::new());
-        payment.order = PaymentOrder::default();
+        payment.order.payment_request = String::new();
         self.extended.archive.push_extended(self.step, ArchiveRecord::Payment(Box::new(payment)), extension);
     }
 }

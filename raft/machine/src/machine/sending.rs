@@ -2,7 +2,8 @@
 //!
 //! A payment in flight has exactly one open [`Attempt`]. The next attempt starts in the entry that ends the previous
 //! one, so two front nodes never work on one payment hash. The proposing replica proves that an attempt has ended.
-//! A finished payment moves to the archive.
+//! A finished payment moves to the archive. It counts with [`OutgoingPayment::sent_msat`] and its fee, because a payee can
+//! settle some parts and fail the others.
 //!
 //! * `model`: the records. `command`: the commands.
 //! * `payments`: the life of a payment. `budgets`: the limits. `restore`: the reconciliation after a restore.
@@ -31,7 +32,10 @@ pub use payments::{ATTEMPTS_MAX, IN_FLIGHT_MAX};
 use super::application_data::ApplicationData;
 use super::apply::ApplyEffects;
 use super::archive::ArchiveTip;
+use super::command::Command;
+use super::extension::CommandExtension;
 use super::front_nodes::FrontNodeView;
+use super::level;
 use super::ownership::Ownership;
 use super::reply::Reply;
 use super::restoring::RestoreStatus;
@@ -78,6 +82,8 @@ pub(super) struct SendingHandler<'a> {
     pub(super) level: u16,
     /// The [`State::payment_sequence`] before this command.
     pub(super) earlier_sequence: u64,
+    /// The command's [`CommandExtension::sent_msat`].
+    pub(super) sent_msat: Option<Msat>,
     pub(super) time_ms: LogTimeMs,
     pub(super) date_ms: u64,
     pub(super) nodes: FrontNodeView<'a>,
@@ -119,6 +125,18 @@ impl State {
     #[must_use]
     pub fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
         self.sending.payment_in_flight(hash)
+    }
+
+    /// Returns the command to propose for the end of an attempt in which the payee received `sent_msat`. Below feature
+    /// level 13, the payment counts with its whole amount.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn attempt_end(&self, end: SendingCommand, sent_msat: Option<Msat>) -> Command {
+        let is_whole = matches!(&end, SendingCommand::EndAttempt { hash, .. }
+            if self.payment_in_flight(hash).map(|payment| payment.amount_msat) == sent_msat);
+        let sent_msat = sent_msat.filter(|_| !is_whole && self.feature_level() >= level::SENT_AMOUNTS);
+        let extension = CommandExtension { sent_msat, ..CommandExtension::default() };
+        Command::Sending(Box::new(end)).with_extension(extension)
     }
 
     /// Returns the payments that are in flight, ordered by hash.

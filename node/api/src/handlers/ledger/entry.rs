@@ -44,6 +44,8 @@ pub(super) struct Entry {
     pub(super) received_msat: u64,
     pub(super) hint_fee_msat: u64,
     pub(super) sent_msat: u64,
+    /// The parts of an outgoing payment that its payee failed.
+    pub(super) unsettled_msat: u64,
     pub(super) routing_fee_msat: u64,
     pub(super) lost_msat: u64,
     pub(super) offer: Option<OfferPayment>,
@@ -93,10 +95,18 @@ impl Entry {
             owner: payment.owner(),
             node: payment.attempts.last().map(|attempt| attempt.request.node),
             hash: Some(payment.hash),
-            sent_msat: payment.amount_msat.0,
+            sent_msat: payment.sent_msat().0,
+            unsettled_msat: payment.amount_msat.0.saturating_sub(payment.sent_msat().0),
             routing_fee_msat: success.fee_msat.0,
             ..Self::default()
         })
+    }
+
+    /// Explains why a payment's row has less than the amount that LND's API shows.
+    pub(super) fn partial_note(&self) -> Option<String> {
+        let hash = self.hash.filter(|_| self.unsettled_msat > 0)?;
+        let (sent_msat, amount_msat) = (self.sent_msat, self.sent_msat.saturating_add(self.unsettled_msat));
+        Some(format!("the payee of payment {hash} settled only {sent_msat} of its {amount_msat} msat"))
     }
 
     /// Returns the change of the front node's channel balances.

@@ -11,7 +11,7 @@ fn payment(quantity: Option<u64>, note: &str) -> OfferPayment {
 }
 
 fn extended(base: Command) -> Command {
-    base.with_extension(CommandExtension { offer_payments: vec![None] })
+    base.with_extension(CommandExtension { offer_payments: vec![None], sent_msat: None })
 }
 
 /// Encodes an extended command from its raw parts.
@@ -21,7 +21,7 @@ fn raw_command(base: &[u8], fields: &[(u32, Vec<u8>)]) -> Vec<u8> {
 
 #[test]
 fn a_field_is_encoded_as_its_tag_length_and_value() {
-    let extension = RecordExtension { offer_payment: None, owner: ApplicationId::new(9) };
+    let extension = RecordExtension { owner: ApplicationId::new(9), ..RecordExtension::default() };
     assert_eq!(encode(&extension.to_fields()), [1, 4, 2, 1, 9]);
     assert_eq!(RecordExtension::decode_after_record(&[1, 4, 2, 1, 9]), Ok(extension));
     assert_eq!(encode(&extended(Command::Tick)), [42, 1, 0, 1, 2, 2, 1, 0]);
@@ -92,11 +92,14 @@ proptest! {
     fn any_extension_survives_its_encoding(
         details in proptest::option::of((any::<Option<u64>>(), "\\PC{0,16}")),
         owner in any::<u32>(),
+        sent_msat in any::<Option<u64>>(),
     ) {
+        let sent_msat = sent_msat.map(Msat);
         let offer_payment = details.map(|(quantity, note)| payment(quantity, &note));
-        let command = Command::Tick.with_extension(CommandExtension { offer_payments: vec![offer_payment.clone()] });
+        let offer_payments = vec![offer_payment.clone()];
+        let command = Command::Tick.with_extension(CommandExtension { offer_payments, sent_msat });
         prop_assert_eq!(decode::<Command>(&encode(&command)), Ok(command));
-        let extension = RecordExtension { offer_payment, owner: ApplicationId::new(owner) };
+        let extension = RecordExtension { offer_payment, owner: ApplicationId::new(owner), sent_msat };
         prop_assert_eq!(RecordExtension::from_fields(&extension.to_fields()), Ok(extension));
     }
 

@@ -24,7 +24,7 @@ impl AttemptTag {
 pub struct PaymentOrder {
     /// The BOLT 11 payment request.
     pub payment_request: String,
-    /// The other fields of the application's `SendPaymentRequest`, in protobuf. Cleared when the payment ends.
+    /// The other fields of the application's `SendPaymentRequest`, in protobuf. They are removed when the payment ends.
     pub options: Vec<u8>,
 }
 
@@ -142,7 +142,7 @@ pub struct OutgoingPayment {
     pub root_key: u64,
     /// What the application asked for.
     pub order: PaymentOrder,
-    /// The amount for the receiver.
+    /// The amount for the receiver. See [`Self::sent_msat`] for what it received.
     pub amount_msat: Msat,
     /// The lower of the caller's and the budget's fee limits.
     pub fee_limit_msat: Msat,
@@ -188,6 +188,12 @@ impl OutgoingPayment {
     #[must_use]
     pub fn has_failed(&self) -> bool {
         matches!(self.outcome(), Some(Outcome::Failed(_)))
+    }
+
+    /// Returns what the payee has received: the settled HTLCs of a payment that succeeded, without their fees.
+    #[must_use]
+    pub fn sent_msat(&self) -> Msat {
+        self.success().map_or(Msat::ZERO, |_| self.differing_sent_msat().unwrap_or(self.amount_msat))
     }
 
     /// Returns the proof of a payment that succeeded.

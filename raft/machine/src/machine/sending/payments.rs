@@ -200,12 +200,12 @@ impl SendingHandler<'_> {
 
     /// Charges the budget, and moves the payment to the archive.
     fn finish_payment(&mut self, payment: OutgoingPayment, outcome: Outcome) {
-        if let Some(cost_msat) = count(&mut self.sending.totals, &payment, &outcome)
+        let payment = self.ended_payment(payment, outcome);
+        if let Some(cost_msat) = count(&mut self.sending.totals, &payment)
             && let Some(budget) = self.sending.budgets.get_mut(&payment.root_key)
         {
             budget.charge(self.time_ms, cost_msat);
         }
-        let payment = self.ended_payment(payment, outcome);
         let extension = RecordExtension::of_payment(self.level, &payment);
         self.archive.push_extended(self.step, ArchiveRecord::Payment(Box::new(payment)), &extension);
     }
@@ -216,24 +216,27 @@ impl SendingHandler<'_> {
         mut payment: OutgoingPayment,
         outcome: Outcome,
     ) -> OutgoingPayment {
-        if let Some(owner) = payment.owner() {
-            count(&mut self.ownership.history_mut(owner).sending, &payment, &outcome);
-        }
         payment.order.options = Vec::new();
         let (sequence, time_ms) = (self.next_payment_sequence(), self.time_ms);
         payment.end = Some(PaymentEnd { sequence, time_ms, archived_at_ms: time_ms, outcome });
+        if let Some(sent_msat) = self.sent_msat.filter(|_| !planted(Mutant::SendCountsFailedParts)) {
+            payment.set_sent_msat(sent_msat);
+        }
+        if let Some(owner) = payment.owner() {
+            count(&mut self.ownership.history_mut(owner).sending, &payment);
+        }
         payment
     }
 }
 
-/// Adds a payment to the totals. Returns its cost in msat if it succeeded.
-fn count(totals: &mut SendingTotals, payment: &OutgoingPayment, outcome: &Outcome) -> Option<u64> {
-    let Outcome::Succeeded(success) = outcome else {
+/// Adds a finished payment to the totals. Returns its cost in msat if it succeeded.
+fn count(totals: &mut SendingTotals, payment: &OutgoingPayment) -> Option<u64> {
+    let Some(success) = payment.success() else {
         totals.failed = totals.failed.saturating_add(1);
         return None;
     };
     let (Msat(amount), Msat(fee)) =
-        if success.is_foreign { Default::default() } else { (payment.amount_msat, success.fee_msat) };
+        if success.is_foreign { Default::default() } else { (payment.sent_msat(), success.fee_msat) };
     totals.succeeded = totals.succeeded.saturating_add(1);
     totals.sent_msat = totals.sent_msat.saturating_add(amount);
     totals.fees_msat = totals.fees_msat.saturating_add(fee);
