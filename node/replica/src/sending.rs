@@ -9,7 +9,7 @@
 //!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
-//! * `blinded_hops`: the paths that must not reach LND.
+//! * `blinded_hops`: the paths that must not reach LND. `node_records`: reads the nodes' payments for the check of the books.
 //! * `probes`: checks the paying macaroons and the caps. `payers`: what each node can send, for the status and the alarms.
 //! * `slots` and `queue`: each budget's share of HTLC slots. `quotas`: the bounds on work that costs a caller nothing.
 
@@ -21,6 +21,7 @@ mod draining;
 mod exclusive;
 mod guard;
 mod isolation;
+mod node_records;
 mod nodes;
 mod paths;
 mod payers;

@@ -1,12 +1,14 @@
-//! `mux.v1.BooksService`: compares the cluster's records with the proxies' receipt journals.
+//! `mux.v1.BooksService`: compares the cluster's records with the proxies' receipt journals and the paying nodes' records.
 //!
 //! * `check` reads the journals and then the payments, and passes both to a `comparison` in batches.
 //! * `mismatch` compares one receipt with its invoice, and `coverage` records what one front node's journals contain.
+//! * `outgoing` compares the ledger's outgoing payments with the paying nodes' records.
 
 mod check;
 mod comparison;
 mod coverage;
 mod mismatch;
+mod outgoing;
 #[cfg(test)]
 mod tests;
 

@@ -152,7 +152,7 @@ pub enum Command {
     /// Save or inspect a backup.
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Check the cluster's records against the proxies' receipt journals.
+    /// Check the cluster's records against the receipt journals and the paying nodes.
     #[command(subcommand)]
     Books(BooksCommand),
     /// Check that the cluster has finished its work, and export its records before you stop using it.

@@ -6,7 +6,9 @@ use super::failure::{self, Failure};
 use super::gaps;
 use super::output::{note, pairs, print, render, table};
 use clap::Subcommand;
-use mux_proto::mux::v1::{BooksDifference, BooksReport, CheckBooksRequest};
+use mux_proto::mux::v1::{
+    BooksDifference, BooksReport, CheckBooksRequest, GetSendingStatusRequest, ReceiptGap,
+};
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::io::IsTerminal as _;
@@ -20,9 +22,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// `muxcli books …`
 #[derive(Debug, Subcommand)]
 pub enum BooksCommand {
-    /// Compare the payments that were decided in a period with their receipts, in both directions.
+    /// Compare a period's incoming payments with their receipts, and its outgoing ones with the paying nodes' records.
     ///
-    /// Exits with 0 if they are equal, with 1 if they differ, and with 3 if there is no difference but some receipts
+    /// Exits with 0 if they are equal, with 1 if they differ, and with 3 if there is no difference but some records
     /// are unavailable. --timeout does not limit the check.
     Check {
         /// First day or month in UTC, such as 2026-03-01 or 2026-03, or an RFC 3339 time. Default: 24 hours before the
@@ -41,12 +43,22 @@ pub(super) async fn run(client: &Client, command: BooksCommand, as_json: bool) -
         from_ms: from.map_or(0, |period| period.start.max(1)),
         to_ms: to.map_or(0, |period| period.end.max(1)),
     };
-    let report = fetch(client, request).await?;
+    let mut report = fetch(client, request).await?;
+    if report.outgoing.is_none() && Box::pin(may_have_sent(client)).await {
+        let cause = "outgoing payments were not compared: the replica is older than version 0.9.0".into();
+        report.gaps.push(ReceiptGap {
+            from_ms: report.from_ms,
+            to_ms: report.to_ms,
+            cause,
+            ..Default::default()
+        });
+    }
     let (result, outcome) = if !report.differences.is_empty() {
-        let why = "the books differ from the journals: see \"Check the books\" in docs/backup-and-restore.md";
+        let why = "the books differ from the journals or the paying nodes: see \"Check the books\" in \
+                   docs/backup-and-restore.md";
         ("different", Err(Failure::Refused(why.into())))
     } else if !report.gaps.is_empty() {
-        let why = "the check is incomplete, because some receipts are unavailable: fix the cause of each gap, or \
+        let why = "the check is incomplete, because some records are unavailable: fix the cause of each gap, or \
                    check a period without gaps";
         ("incomplete", Err(Failure::Unknown(why.into())))
     } else {
@@ -69,6 +81,11 @@ async fn fetch(client: &Client, request: CheckBooksRequest) -> Result<BooksRepor
     Err(Failure::Unavailable("the replica ended the check without a report".into()))
 }
 
+async fn may_have_sent(client: &Client) -> bool {
+    let status = client.sending().get_sending_status(client.request(GetSendingStatusRequest {})).await;
+    !status.is_ok_and(|status| status.get_ref().succeeded == 0 && status.get_ref().nodes.is_empty())
+}
+
 async fn unless_silent<T>(response: impl Future<Output = Result<T, Status>>) -> Result<T, Failure> {
     match tokio::time::timeout(SILENCE_MAX, response).await {
         Ok(Err(status)) if status.code() == Code::ResourceExhausted => {
@@ -84,11 +101,18 @@ fn to_text(report: &BooksReport, result: &str) -> String {
         0 => String::new(),
         count => format!(" ({count} not compared, because their invoices are past their retention)"),
     };
+    let outgoing = match report.outgoing {
+        Some(sent) => {
+            format!("{} ({} msat, and {} msat of fees)", sent.payments, sent.sent_msat, sent.routing_fee_msat)
+        }
+        None => "not compared".to_owned(),
+    };
     let mut text = pairs([
         ("Period", format!("{} to {}", format_ms(report.from_ms), format_ms(report.to_ms))),
         ("Payments", format!("{} ({} in flight)", report.payments, report.in_flight)),
         ("Received", format!("{} msat", report.received_msat)),
         ("Receipts", format!("{}{pruned}", report.receipts)),
+        ("Outgoing", outgoing),
         ("Result", result.to_owned()),
     ]);
     if !report.differences.is_empty() {
@@ -127,6 +151,9 @@ fn to_json(report: &BooksReport, result: &str) -> Value {
             "detail": difference.detail,
         })
     });
+    let outgoing = report.outgoing.map(|sent| {
+        value!({ "payments": sent.payments, "sent_msat": sent.sent_msat, "routing_fee_msat": sent.routing_fee_msat })
+    });
     value!({
         "result": result,
         "from_ms": report.from_ms,
@@ -136,6 +163,7 @@ fn to_json(report: &BooksReport, result: &str) -> Value {
         "received_msat": report.received_msat,
         "receipts": report.receipts,
         "past_retention": report.past_retention,
+        "outgoing": outgoing,
         "differences": differences.collect::<Vec<_>>(),
         "has_more_differences": report.has_more_differences,
         "gaps": gaps::to_json(&report.gaps),

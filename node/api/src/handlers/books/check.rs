@@ -1,13 +1,14 @@
-//! Reads the journals and the cluster's payments for one check.
+//! Reads the journals, the paying nodes' records and the cluster's payments for one check.
 
 use super::comparison::Comparison;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
+use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::mux::proxy::v1::{JournalStatus, UpdateJournalRequest};
 use mux_proto::mux::v1::BooksReport;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::{ArchiveUnreadable, State};
-use mux_raft::types::LogTimeMs;
+use mux_raft::types::{LogTimeMs, NodePubkey};
 use muxd_front_node::{Dialer, FrontNodeConfig, LndError, VerifiedNodes};
 use muxd_replica::link::Links;
 use parking_lot::Mutex;
@@ -60,8 +61,61 @@ impl<'a> Check<'a> {
             self.read_node(&front).await?;
         }
         while self.compare(Comparison::add_payments).await? > 0 {}
+        Box::pin(self.compare_outgoing()).await?;
         let mut comparison = self.work.0.lock();
         Ok(self.context.read_cluster(|state| comparison.finish(state)))
+    }
+
+    async fn compare_outgoing(&self) -> Result<(), ApiError> {
+        let sender = &self.context.sender;
+        if sender.needs_reconciliation() {
+            let cause = "the restored cluster has not reconciled them: run `muxcli payment reconcile`";
+            self.work.0.lock().outgoing.add_gap(None, cause);
+        }
+        for node in sender.nodes_with_payments() {
+            self.read_payer(node).await?;
+        }
+        let next_unconfirmed = || self.work.0.lock().outgoing.next_unconfirmed();
+        while self.compare(|comparison, cell| comparison.outgoing.add_payments(cell)).await? > 0 {
+            while let Some((node, payment)) = next_unconfirmed() {
+                match Box::pin(sender.record_at(&node, &payment.hash)).await {
+                    Ok(record) => self.work.0.lock().outgoing.add_lookup(node, &payment, record.as_ref()),
+                    Err(error) => self.work.0.lock().outgoing.add_gap(Some(node), &error.to_string()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a paying node's records, newest first, until a whole page is too old for the period.
+    async fn read_payer(&self, node: NodePubkey) -> Result<(), ApiError> {
+        let (sender, calendar) = (&self.context.sender, self.context.calendar());
+        let earliest_ms = self.work.0.lock().outgoing.earliest_start_ms();
+        let is_recent = |record: &Payment| {
+            calendar.log_time(record.creation_time_ns.unsigned_abs() / 1_000_000) >= earliest_ms
+        };
+        let mut offset = 0;
+        loop {
+            let mut records = match Box::pin(sender.records_before(&node, offset)).await {
+                Ok(records) => records,
+                Err(error) => {
+                    self.work.0.lock().outgoing.add_gap(Some(node), &error.to_string());
+                    return Ok(());
+                }
+            };
+            let (count, continues) = (records.len(), records.iter().any(is_recent));
+            offset = records.iter().map(|record| record.payment_index).min().unwrap_or(0);
+            records.retain(|record| sender.own_tag(record).is_some());
+            // The replica that sent a payment may be ahead of this one.
+            self.context.consensus.read_barrier().await?;
+            self.compare(move |comparison, cell| {
+                comparison.outgoing.add_records(cell, node, &records).map(|()| count)
+            })
+            .await?;
+            if !continues || offset <= 1 {
+                return Ok(());
+            }
+        }
     }
 
     /// Converts the start of each gap, which is from the proxy's clock.

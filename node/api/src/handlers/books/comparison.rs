@@ -2,6 +2,7 @@
 
 use super::coverage::Coverage;
 use super::mismatch::{is_same_payment, mismatch};
+use super::outgoing::OutgoingComparison;
 use crate::handlers::restore_gaps::gap_view;
 use crate::handlers::view::bytes;
 use mux_proto::mux::proxy::v1::SealedRecord;
@@ -32,6 +33,7 @@ pub(super) struct Comparison {
     /// The highest `decision_index` that is still to be read, or 0 at the end.
     next_index: u64,
     differences: BTreeMap<(PaymentHash, NodePubkey), BooksDifference>,
+    pub(super) outgoing: OutgoingComparison,
     report: BooksReport,
 }
 
@@ -39,7 +41,8 @@ impl Comparison {
     pub(super) fn new(key: JournalKey, period: Range<LogTimeMs>, started_ms: LogTimeMs) -> Self {
         let report = BooksReport { from_ms: period.start, to_ms: period.end, ..BooksReport::default() };
         let (nodes, differences) = Default::default();
-        Self { key, period, started_ms, nodes, next_index: u64::MAX, differences, report }
+        let outgoing = OutgoingComparison::new(period.clone());
+        Self { key, period, started_ms, nodes, next_index: u64::MAX, differences, outgoing, report }
     }
 
     /// Returns the coverage of a node whose journals are being read.
@@ -185,7 +188,6 @@ impl Comparison {
         for ((_, node), difference) in std::mem::take(&mut self.differences) {
             report.differences.push(BooksDifference { alias: alias(&node), ..difference });
         }
-        report.differences.sort_by_key(|difference| difference.decided_at_ms);
         for (node, coverage) in &self.nodes {
             let named = |gap| ReceiptGap { front_node: bytes(&node.0), alias: alias(node), ..gap };
             report.gaps.extend(coverage.gaps(&self.period).map(named));
@@ -197,6 +199,8 @@ impl Comparison {
             .filter(|gap| gap.node.is_none_or(|node| !self.nodes.contains_key(&node)));
         let unread = unread.filter(|gap| gap.from_ms < self.period.end && gap.to_ms >= self.period.start);
         report.gaps.extend(unread.map(gap_view));
+        self.outgoing.finish(state, &mut report);
+        report.differences.sort_by_key(|difference| difference.decided_at_ms);
         report.gaps.truncate(LISTED_MAX);
         report
     }

@@ -1,0 +1,51 @@
+//! Reads the paying nodes' own records for the check of the books, with the permissions of a tracking macaroon.
+
+use super::Sender;
+use super::nodes::PayingNodeError;
+use super::reconcile::{CALL_TIMEOUT, PAGE_SIZE};
+use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
+use mux_raft::types::{NodePubkey, PaymentHash};
+use muxd_front_node::NodeKind;
+use tokio::time::timeout;
+
+impl Sender {
+    /// Returns the LND nodes of the cluster that have a paying macaroon, even if they may no longer pay. Core Lightning
+    /// nodes never pay for the cluster.
+    pub fn nodes_with_payments(&self) -> Vec<NodePubkey> {
+        let Some(nodes) = self.nodes() else { return Vec::new() };
+        let (effective, views) = (nodes.effective(), nodes.links.views());
+        let is_cln = |node: &NodePubkey| {
+            views.iter().any(|view| view.node == *node && view.kind == Some(NodeKind::Cln))
+        };
+        let lnds = effective.paying.keys().copied().filter(|node| !is_cln(node));
+        self.read(|state| lnds.filter(|node| state.front_node(node).is_some()).collect())
+    }
+
+    /// Returns the page of a node's payments before this `payment_index`, or the newest page for 0.
+    pub async fn records_before(
+        &self,
+        node: &NodePubkey,
+        index_offset: u64,
+    ) -> Result<Vec<Payment>, PayingNodeError> {
+        let request = ListPaymentsRequest {
+            include_incomplete: true,
+            index_offset,
+            max_payments: PAGE_SIZE,
+            reversed: true,
+            ..ListPaymentsRequest::default()
+        };
+        let page = timeout(CALL_TIMEOUT, self.client(node).await?.list(request)).await;
+        Ok(page.map_err(|_| PayingNodeError::Silent)??.payments)
+    }
+
+    /// Returns a node's current record of a hash.
+    pub async fn record_at(
+        &self,
+        node: &NodePubkey,
+        hash: &PaymentHash,
+    ) -> Result<Option<Payment>, PayingNodeError> {
+        let client = self.client(node).await?;
+        let found = timeout(CALL_TIMEOUT, client.track(hash)).await;
+        Ok(found.map_err(|_| PayingNodeError::Silent)??.map(|(record, _)| record))
+    }
+}
