@@ -4,6 +4,7 @@
 //! payment. Such a call can also be an earlier one that had not reached its replica yet, of which neither the cluster
 //! nor LND can know. FAILED ends one payment, so a call that a replica was handling at that time may start the next.
 
+use crate::lndsim::payee::first_part_msat;
 use mux_proto::mux::v1::BudgetLimits;
 use mux_raft::types::{PaymentHash, Preimage};
 use std::collections::BTreeMap;
@@ -143,11 +144,12 @@ impl SendHistory {
     }
 
     fn check_amounts(&self, &Payout { hash, amount_msat, fee_msat, .. }: &Payout) -> Option<String> {
-        let withdrawal =
-            self.withdrawals.get(&hash).filter(|withdrawal| withdrawal.amount_msat == amount_msat);
-        let Some(limits) = withdrawal.map(|withdrawal| self.budgets[withdrawal.budget]) else {
+        let explains =
+            |one: &&Withdrawal| [one.amount_msat, first_part_msat(one.amount_msat)].contains(&amount_msat);
+        let Some(withdrawal) = self.withdrawals.get(&hash).filter(explains) else {
             return Some(format!("{hash} was paid with {amount_msat} msat, which no application requested"));
         };
+        let (limits, amount_msat) = (self.budgets[withdrawal.budget], withdrawal.amount_msat);
         let requested = self.calls_for(hash).map(|(_, call)| call.fee_limit_msat).max().unwrap_or(0);
         let allowed = limits.fee_base_msat + amount_msat * u64::from(limits.fee_ppm) / 1_000_000;
         (amount_msat > limits.payment_max_msat || fee_msat > requested.min(allowed)).then(|| {

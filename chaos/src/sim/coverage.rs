@@ -156,6 +156,7 @@ conditions! {
     LateClaim Required "a stream was claimed by a replica that had lost it",
     ForwardedWithoutLeader Required "an HTLC for somebody else passed while nobody led",
     SendSucceeded Required "an outgoing payment succeeded",
+    SendPartlySettled Required "the payee of an outgoing payment settled only one of its parts",
     SendThroughProxy Required "an outgoing payment succeeded through a proxy",
     SendTracked Required "an application learned by tracking that its payment had succeeded",
     SendNotFound Required "an application tracked a payment after an error and got NOT_FOUND",

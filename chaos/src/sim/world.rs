@@ -30,6 +30,7 @@
 //! * `firewall_checks`: the firewalls refuse only forwards, and recover their counts and rules.
 //! * `final_checks`: at the end, everything is resolved and payers, LND nodes and replicas agree.
 //! * `sending_checks`: the same for outgoing payments.
+//! * `ledger_checks`: the ledger equals the channels, also after retention.
 //!
 //! `disaster` is a separate kind of run with the same hosts, which loses all replicas and restores a backup.
 
@@ -70,6 +71,7 @@ mod hostile_peers;
 mod invariants;
 mod jamming_peers;
 mod leader_stability;
+mod ledger_checks;
 mod link_balance;
 mod link_guarantees;
 mod links;
@@ -212,6 +214,9 @@ impl World {
             if self.env.is_fine() {
                 phase(&mut self);
             }
+        }
+        if self.env.is_fine() {
+            ledger_checks::check_ledger(&self.env, &self.checker);
         }
         if self.env.is_fine() {
             self.env.report(day::pass(self.env.swarm.seed, &self.env.coverage));

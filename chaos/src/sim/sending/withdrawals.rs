@@ -120,18 +120,25 @@ impl SendingWorkload {
         let amount_msat =
             if rng.random_bool(0.02) { TOO_MUCH_MSAT } else { rng.random_range(10_000..1_000_000) };
         let mut invoice = ForeignInvoice::new(rng.random(), amount_msat, self.now_ms() / 1_000);
-        invoice.by_node = aliases.iter().map(|alias| ((*alias).to_owned(), draw_behavior(rng))).collect();
+        // The secret is random already, and another draw would change all later withdrawals of the seed.
+        let success = match invoice.secret[0] {
+            0..32 => RouteResult::SettleOnePart,
+            32..48 => RouteResult::SettlePartsApart,
+            _ => RouteResult::Succeed,
+        };
+        invoice.by_node =
+            aliases.iter().map(|alias| ((*alias).to_owned(), draw_behavior(rng, success))).collect();
         invoice
     }
 }
 
-fn draw_behavior(rng: &mut StdRng) -> PayeeBehavior {
+fn draw_behavior(rng: &mut StdRng, success: RouteResult) -> PayeeBehavior {
     PayeeBehavior {
         failing_routes: if rng.random_bool(0.25) { rng.random_range(1..=3) } else { 0 },
         result: match rng.random_range(0..20) {
             0 => RouteResult::Refuse,
             1..=5 => RouteResult::NoRoute,
-            _ => RouteResult::Succeed,
+            _ => success,
         },
         hold_ms: HOLDS_MS.choose(rng).copied().unwrap_or(0),
         fee_msat: rng.random_range(1..3_000),

@@ -1,5 +1,5 @@
-//! The final checks of outgoing payments: every payment ends, and the applications, the front nodes and the replicas
-//! agree on all of them.
+//! The final checks of outgoing payments: every payment ends, and the applications and the front nodes agree on all of
+//! them.
 
 use super::environment::{Driver, Environment};
 use super::{CHECK_INTERVAL, World, lnd_faults, sending_faults};
@@ -28,7 +28,6 @@ impl World {
         let mut problems = history.check(&payouts);
         match unfinished.map_or_else(|| outgoing_payments(&self.env), Err) {
             Ok(payments) => {
-                problems.extend(compare_books(&payouts, &payments));
                 problems.extend(find_repeats(&payments, sending.trap.requests()));
                 note_sending_coverage(&self.env, &history, &payments);
             }
@@ -129,23 +128,6 @@ fn note_sending_coverage(env: &Environment, history: &SendHistory, payments: &[O
             env.coverage.met_if(condition, is_met);
         }
     }
-}
-
-/// Checks that the cluster recorded exactly the payouts as succeeded.
-fn compare_books(payouts: &[Payout], payments: &[OutgoingPayment]) -> Vec<String> {
-    let left: BTreeSet<_> =
-        payouts.iter().map(|payout| (payout.hash, payout.amount_msat, payout.fee_msat)).collect();
-    let recorded = |payment: &OutgoingPayment| {
-        Some((payment.hash, payment.amount_msat.0, payment.success()?.fee_msat.0))
-    };
-    let recorded: BTreeSet<_> = payments.iter().filter_map(recorded).collect();
-    let differences = left.symmetric_difference(&recorded).map(|entry @ (hash, amount_msat, fee_msat)| {
-        let side = if left.contains(entry) { "a front node" } else { "the cluster" };
-        format!(
-            "only {side} records that {hash} was paid with {amount_msat} msat and a fee of {fee_msat} msat"
-        )
-    });
-    differences.collect()
 }
 
 /// Checks that a send call started at most one payment, and that an attempt made at most one request.

@@ -32,6 +32,10 @@ pub enum RouteResult {
     Refuse,
     /// There is no such route.
     NoRoute,
+    /// The payment takes two parts. The receiver settles the first, and later fails the second.
+    SettleOnePart,
+    /// The payment takes two parts. The receiver settles the first, and later the second.
+    SettlePartsApart,
 }
 
 /// How the network and the receiver treat a payment.
@@ -126,6 +130,12 @@ impl ForeignInvoice {
         let invoice = builder.build_signed(|message| SECP256K1.sign_ecdsa_recoverable(message, &key));
         invoice.expect("the fields should fit into a BOLT 11 invoice").to_string()
     }
+}
+
+/// Returns the first part's share of the amount or the fee of a payment in two parts.
+#[must_use]
+pub const fn first_part_msat(msat: u64) -> u64 {
+    msat / 2
 }
 
 /// Derives an invoice's preimage from its payment secret.

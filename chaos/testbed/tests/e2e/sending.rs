@@ -1,6 +1,7 @@
 //! Outgoing payments through real processes, checked against the money that left the simulated LND nodes.
 
 mod applications;
+mod books;
 mod clocks;
 mod restores;
 mod shares;

@@ -29,6 +29,7 @@ mod ledger;
 mod mixed;
 mod node;
 mod offers;
+mod partial_payouts;
 mod payments;
 mod payout_choice;
 mod payout_differential;

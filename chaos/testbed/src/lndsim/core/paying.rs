@@ -1,7 +1,7 @@
 //! The lifecycle of an outgoing payment (routing/payment_lifecycle.go).
 //!
-//! The node sends one HTLC at a time, for the whole amount. A timeout, a deadline or a cancellation prevents only *new*
-//! HTLCs, and so does a restart.
+//! The node sends one HTLC at a time, for the whole amount, unless the invoice asks for two parts. A timeout, a deadline
+//! or a cancellation prevents only *new* HTLCs, and so does a restart.
 
 use super::{
     Core, Output, Record, Rejected, Reply,
@@ -66,7 +66,7 @@ impl Core {
         let unknown =
             Sha256::new().chain_update(terms.hash.0).chain_update(self.db.payments_total.to_be_bytes());
         (terms.hash, terms.payment_request) = (PaymentHash(unknown.finalize().into()), String::new());
-        if terms.behavior.result == RouteResult::Succeed {
+        if terms.behavior.result != RouteResult::NoRoute {
             terms.behavior.result = RouteResult::Refuse;
         }
         self.begin_payment(
@@ -170,12 +170,15 @@ impl Core {
             Ok(chan_id) => chan_id,
             Err(reason) => return self.fail_payment(hash, reason),
         };
-        if let Some(channel) = self.channel_mut(chan_id) {
-            channel.local_msat -= terms.total_msat();
+        let (expiry, sent_ms) = (self.db.chain.height().saturating_add(ROUTE_CLTV), self.now_ms);
+        for (amount_msat, fee_msat) in terms.parts(payment.htlcs.len()) {
+            let htlc = PaymentHtlc { chan_id, amount_msat, fee_msat, expiry, sent_ms, resolved: None };
+            if let Some(channel) = self.channel_mut(chan_id) {
+                channel.local_msat -= htlc.total_msat();
+            }
+            payment.htlcs.push(htlc);
         }
         self.outputs.push(Output::Commitment(chan_id));
-        let expiry = self.db.chain.height().saturating_add(ROUTE_CLTV);
-        payment.htlcs.push(PaymentHtlc { chan_id, expiry, sent_ms: self.now_ms, resolved: None });
         self.store_payment(payment);
         self.await_payment_htlc(hash);
     }
@@ -208,19 +211,23 @@ impl Core {
         }
     }
 
-    /// Settles or fails the payment's HTLC, if its time has come.
+    /// Settles or fails the payment's oldest HTLC in flight, if its time has come.
     pub(super) fn resolve_payment_htlc(&mut self, hash: PaymentHash) {
         let is_due = |payment: &&Payment| resolution_time(payment).is_some_and(|at_ms| at_ms <= self.now_ms);
         let payment = self.db.payments.get(&hash).filter(is_due).cloned();
         let Some(mut payment) = payment.filter(|_| !self.db.settings.paying.hold_htlcs) else { return };
         let behavior = payment.terms.behavior;
         let result = (payment.htlcs.len() > behavior.failing_routes.into()).then_some(behavior.result);
-        let is_settled = result == Some(RouteResult::Succeed);
-        let Some(htlc) = payment.htlcs.last_mut() else { return };
+        let is_settled = match result {
+            Some(RouteResult::Succeed | RouteResult::SettlePartsApart) => true,
+            Some(RouteResult::SettleOnePart) => payment.settled().next().is_none(),
+            Some(RouteResult::Refuse | RouteResult::NoRoute) | None => false,
+        };
+        let Some(htlc) = payment.htlcs.iter_mut().find(|htlc| htlc.resolved.is_none()) else { return };
         htlc.resolved = Some((self.now_ms, is_settled));
         if let Some(channel) = self.channel_mut(htlc.chan_id) {
             let side = if is_settled { &mut channel.remote_msat } else { &mut channel.local_msat };
-            *side += payment.terms.total_msat();
+            *side += htlc.total_msat();
         }
         self.outputs.push(Output::Commitment(htlc.chan_id));
         if result == Some(RouteResult::Refuse) {
@@ -229,6 +236,8 @@ impl Core {
         self.store_payment(payment);
         if result.is_none() {
             self.schedule_route(hash);
+        } else {
+            self.await_payment_htlc(hash);
         }
     }
 
@@ -283,5 +292,6 @@ impl Core {
 /// Returns the time at which the network resolves the payment's HTLC, if one is in flight and its result is known.
 fn resolution_time(payment: &Payment) -> Option<u64> {
     let htlc = payment.htlc_in_flight().filter(|_| !payment.terms.awaits_relay())?;
-    Some(htlc.sent_ms.saturating_add(payment.terms.behavior.hold_ms))
+    let holds = 1 + payment.settled().count() as u64;
+    Some(htlc.sent_ms.saturating_add(payment.terms.behavior.hold_ms.saturating_mul(holds)))
 }

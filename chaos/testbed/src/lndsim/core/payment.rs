@@ -1,6 +1,6 @@
 //! The record of an outgoing payment (payments/db).
 
-use crate::lndsim::payee::{PayeeBehavior, RouteResult};
+use crate::lndsim::payee::{PayeeBehavior, RouteResult, first_part_msat};
 use mux_proto::lndsim::lnrpc::{PaymentFailureReason, payment::PaymentStatus};
 use mux_raft::types::{PaymentHash, Preimage};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ pub struct Payment {
     /// LND's `payment_index`.
     pub(super) index: u64,
     pub(super) created_ms: u64,
-    /// The HTLCs that were sent, oldest first. Only the last one can be unresolved or settled.
+    /// The HTLCs that were sent, oldest first. Only those of the last route can be unresolved or settled.
     pub(super) htlcs: Vec<PaymentHtlc>,
     /// A [`PaymentFailureReason`], which is set once the node has given up.
     pub(super) failure: Option<i32>,
@@ -37,6 +37,9 @@ pub(super) struct PaymentTerms {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PaymentHtlc {
     pub(super) chan_id: u64,
+    /// The amount for the receiver.
+    pub(super) amount_msat: u64,
+    pub(super) fee_msat: u64,
     pub(super) expiry: u32,
     pub(super) sent_ms: u64,
     /// The time at which the HTLC was resolved, and whether it was settled.
@@ -49,21 +52,38 @@ impl PaymentTerms {
         self.behavior.result == RouteResult::Succeed && self.preimage.payment_hash() != self.hash
     }
 
-    /// Returns the amount of an HTLC on the first hop.
+    /// Returns the amount and the fee of each HTLC that follows this many failed ones.
+    pub(super) fn parts(&self, failed: usize) -> Vec<(u64, u64)> {
+        let PayeeBehavior { failing_routes, result, fee_msat, .. } = self.behavior;
+        let is_split = matches!(result, RouteResult::SettleOnePart | RouteResult::SettlePartsApart);
+        if !is_split || failed < usize::from(failing_routes) {
+            return vec![(self.amount_msat, fee_msat)];
+        }
+        let first = (first_part_msat(self.amount_msat), first_part_msat(fee_msat));
+        vec![first, (self.amount_msat - first.0, fee_msat - first.1)]
+    }
+}
+
+impl PaymentHtlc {
+    /// Returns the amount on the first hop.
     pub(super) fn total_msat(&self) -> u64 {
-        self.amount_msat.saturating_add(self.behavior.fee_msat)
+        self.amount_msat.saturating_add(self.fee_msat)
     }
 }
 
 impl Payment {
     /// Derives the status as LND does (payments/db/payment_status.go).
     pub(super) fn status(&self) -> PaymentStatus {
-        match (self.htlcs.last().map(|htlc| htlc.resolved), self.failure) {
-            (Some(Some((_, true))), _) => PaymentStatus::Succeeded,
-            (Some(None), _) | (Some(_), None) => PaymentStatus::InFlight,
-            (_, Some(_)) => PaymentStatus::Failed,
-            (None, None) => PaymentStatus::Initiated,
+        match (self.htlc_in_flight(), self.settled().next(), self.failure) {
+            (None, Some(_), _) => PaymentStatus::Succeeded,
+            (None, None, Some(_)) => PaymentStatus::Failed,
+            _ if self.htlcs.is_empty() => PaymentStatus::Initiated,
+            _ => PaymentStatus::InFlight,
         }
+    }
+
+    pub(super) fn settled(&self) -> impl Iterator<Item = &PaymentHtlc> {
+        self.htlcs.iter().filter(|htlc| matches!(htlc.resolved, Some((_, true))))
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -71,7 +91,7 @@ impl Payment {
     }
 
     pub(super) fn htlc_in_flight(&self) -> Option<&PaymentHtlc> {
-        self.htlcs.last().filter(|htlc| htlc.resolved.is_none())
+        self.htlcs.iter().find(|htlc| htlc.resolved.is_none())
     }
 
     pub(super) fn fail(&mut self, reason: PaymentFailureReason) {

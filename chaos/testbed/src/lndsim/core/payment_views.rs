@@ -110,12 +110,12 @@ impl Core {
         let mut payments: Vec<&Payment> = self.db.payments.values().collect();
         payments.sort_by_key(|payment| payment.index);
         let payout = |payment: &Payment| {
-            let htlc = payment.htlcs.last()?;
-            let (settled_unix_ms, _) = htlc.resolved.filter(|(_, is_settled)| *is_settled)?;
+            let htlc = payment.settled().last()?;
+            let (settled_unix_ms, _) = htlc.resolved?;
             Some(ctl::Payout {
                 payment_hash: payment.terms.hash.0.to_vec().into(),
-                amount_msat: payment.terms.amount_msat,
-                fee_msat: payment.terms.behavior.fee_msat,
+                amount_msat: payment.settled().map(|part| part.amount_msat).sum(),
+                fee_msat: payment.settled().map(|part| part.fee_msat).sum(),
                 sent_unix_ms: htlc.sent_ms,
                 settled_unix_ms,
             })
@@ -139,9 +139,9 @@ impl Core {
             }
             status => status,
         };
-        let is_paid = status == PaymentStatus::Succeeded;
+        let is_paid = payment.settled().next().is_some();
         let (value_msat, fee_msat) =
-            (signed(terms.amount_msat), if is_paid { signed(terms.behavior.fee_msat) } else { 0 });
+            (signed(terms.amount_msat), signed(payment.settled().map(|part| part.fee_msat).sum()));
         let htlcs = payment.htlcs.iter().zip(payment.index << 8..);
         let records = terms.first_hop_records.iter();
         lnrpc::Payment {
@@ -166,7 +166,7 @@ impl Core {
 
     /// Describes an HTLC with a route of two hops: the node's peer, which takes the whole fee, and the receiver.
     fn htlc_message(&self, terms: &PaymentTerms, htlc: &PaymentHtlc, attempt_id: u64) -> lnrpc::HtlcAttempt {
-        let (amount_msat, fee_msat) = (signed(terms.amount_msat), signed(terms.behavior.fee_msat));
+        let (amount_msat, fee_msat) = (signed(htlc.amount_msat), signed(htlc.fee_msat));
         let hop = |chan_id, pub_key, fee_msat: i64| lnrpc::Hop {
             chan_id,
             amt_to_forward: amount_msat / 1_000,
@@ -178,7 +178,7 @@ impl Core {
             tlv_payload: true,
         };
         let peer = self.db.channels.get(&htlc.chan_id).map(|channel| channel.remote_pubkey.clone());
-        let total_msat = signed(terms.total_msat());
+        let total_msat = signed(htlc.total_msat());
         let route = lnrpc::Route {
             total_time_lock: htlc.expiry,
             total_fees: fee_msat / 1_000,

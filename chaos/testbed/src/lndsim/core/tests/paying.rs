@@ -70,6 +70,23 @@ fn a_payment_reports_each_state_and_ends_with_its_route_and_fee() {
 }
 
 #[test]
+fn a_payment_in_two_parts_succeeds_with_its_whole_value_only_after_its_last_part_has_ended() {
+    for (result, divisor) in [(RouteResult::SettleOnePart, 2), (RouteResult::SettlePartsApart, 1)] {
+        let (mut fixture, invoice) =
+            (funded(), invoice(1, PayeeBehavior { hold_ms: 1_000, ..result.into() }));
+        fixture.send(request(&invoice), None).unwrap();
+        for (ms, status) in [(0, Status::InFlight), (1_000, Status::InFlight), (1_000, Status::Succeeded)] {
+            assert_eq!(fixture.status_after(ms, &invoice).0, status, "{result:?}");
+        }
+        let paid = fixture.core.payment(&invoice.hash()).unwrap();
+        let reported = (paid.value_msat.unsigned_abs(), paid.fee_msat.unsigned_abs());
+        assert_eq!(reported, (AMOUNT_MSAT, DEFAULT_FEE_MSAT / divisor));
+        assert_eq!(fixture.spent_msat(), (AMOUNT_MSAT + DEFAULT_FEE_MSAT) / divisor);
+        assert_eq!(fixture.core.payouts().payouts[0].amount_msat, AMOUNT_MSAT / divisor);
+    }
+}
+
+#[test]
 fn only_a_failed_payment_can_be_sent_again() {
     let (mut fixture, invoice) = (funded(), invoice(1, PayeeBehavior { failing_routes: 0, ..slow() }));
     fixture.send(SendPaymentRequest { fee_limit_sat: 0, ..request(&invoice) }, None).unwrap();

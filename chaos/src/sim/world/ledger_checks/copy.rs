@@ -1,0 +1,126 @@
+//! A copy of the simulated cluster's state and archive, with the real API and without Raft or links.
+
+use crate::sim::world::environment::Environment;
+use crate::sim::world::front_nodes::FrontNodeConfig;
+use crate::sim::world::invariants::InvariantChecker;
+use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
+use mux_proto::mux::v1::{ExportLedgerRequest, ExportLedgerResponse, LedgerFormat};
+use mux_raft::blocking::BlockingRunner;
+use mux_raft::consensus::Consensus;
+use mux_raft::local::LocalConsensus;
+use mux_raft::machine::command::{COMMAND_FORMAT, ChainTip};
+use mux_raft::machine::{Command, Envelope, LogPosition, Reply, RequestId, State};
+use mux_raft::types::{BlockHeight, LogTimeMs};
+use muxd::NodeWiring;
+use muxd::api::Context;
+use muxd::macaroon::Admission;
+use muxd::server::ApiRoutes;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+const KEEP_FINISHED_MS: LogTimeMs = 3_600_000;
+
+/// A month outlasts every invoice and HTLC of a run.
+const MONTH_MS: LogTimeMs = 30 * 86_400_000;
+const MONTH_BLOCKS: BlockHeight = 30 * 144;
+
+/// More ticks than the records of any run need to expire and to be pruned.
+const TICKS_MAX: usize = 10_000;
+
+pub(super) struct ClusterCopy {
+    consensus: Arc<LocalConsensus>,
+    fronts: FrontNodeConfig,
+}
+
+impl ClusterCopy {
+    /// Replays the entries that the most advanced replica has applied.
+    pub(super) fn of(env: &Environment, checker: &InvariantChecker) -> Result<Self, String> {
+        let upto = env.ahead().ok_or("no replica is running")?.read(State::applied);
+        let fronts = FrontNodeConfig::new(&env.swarm, &env.lnds);
+        let this = Self { consensus: Arc::new(LocalConsensus::new(1, 0)), fronts };
+        checker.for_each_entry(upto, |at, entry| this.apply(at, entry).map(drop))?;
+        Ok(this)
+    }
+
+    /// Returns all pages of the whole ledger, in JSON Lines.
+    pub(super) fn export(&self) -> Result<Vec<ExportLedgerResponse>, String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.map_err(|error| error.to_string())?.block_on(Box::pin(self.read_pages()))
+    }
+
+    async fn read_pages(&self) -> Result<Vec<ExportLedgerResponse>, String> {
+        let wiring =
+            NodeWiring { blocking: BlockingRunner::inline(|_| Duration::ZERO), ..NodeWiring::default() };
+        let (config, keys) = (self.fronts.config.api.clone(), Arc::clone(&self.fronts.keys));
+        let consensus = Arc::clone(&self.consensus) as Arc<dyn Consensus>;
+        let context =
+            Context::new(config, consensus, keys, Arc::new(Vec::new), wiring, CancellationToken::new());
+        let api = ApiRoutes::new(context, Admission::of_everybody()).await?;
+        let mut client = LedgerServiceClient::new(api.routes());
+        let (mut pages, mut cursor) = (Vec::new(), String::new());
+        loop {
+            let format = LedgerFormat::JsonLines.into();
+            let request = ExportLedgerRequest { format, cursor, ..ExportLedgerRequest::default() };
+            let page = client.export_ledger(request).await.map_err(|status| status.to_string())?.into_inner();
+            cursor = page.next_cursor.clone();
+            pages.push(page);
+            if cursor.is_empty() {
+                return Ok(pages);
+            }
+        }
+    }
+
+    /// Turns retention on, and lets two months pass, so that it also meets the records that it has appended again.
+    pub(super) fn prune_everything(&self, height: BlockHeight) -> Result<(), String> {
+        let end = self.read(|state| state.archive_tip().next);
+        self.run(0, Command::raise_feature_level())?;
+        self.run(0, Command::SetRetention { keep_finished_ms: Some(KEEP_FINISHED_MS) })?;
+        for month in 1..=2 {
+            self.run(MONTH_MS, Command::Tick)?;
+            self.report_height(height + month * MONTH_BLOCKS)?;
+            for _ in 0..TICKS_MAX {
+                self.run(0, Command::Tick)?;
+                if !self.read(State::has_backlog) {
+                    break;
+                }
+            }
+        }
+        let first = self.read(|state| state.archive_tip().first);
+        if first < end { Err(format!("retention stopped at record {first} of {end}")) } else { Ok(()) }
+    }
+
+    fn report_height(&self, height: BlockHeight) -> Result<(), String> {
+        let nodes: Vec<_> = self.read(|state| state.front_nodes().map(|front| front.node).collect());
+        for node in nodes {
+            self.run(0, Command::AssignLink { node, replica: Some(1) })?;
+            let reply = self.run(0, Command::LinkUp { node, replica: 1, stream: RequestId([1; 16]) })?;
+            let Some(Reply::Session(session)) = reply else {
+                return Err(format!("the link to {node} did not come up: {reply:?}"));
+            };
+            let tip = Some(ChainTip { height, hash: [1; 32], synced: true });
+            self.run(0, Command::LinkReport { node, session, tip, inactive_channels: Vec::new() })?;
+        }
+        Ok(())
+    }
+
+    /// Applies a command this long after the last entry, in the same term.
+    fn run(&self, after_ms: LogTimeMs, command: Command) -> Result<Option<Reply>, String> {
+        let (last, time_ms) = self.read(|state| (state.applied(), state.time_ms() + after_ms));
+        let envelope = Envelope { format: COMMAND_FORMAT, time_ms, request_id: None, command };
+        self.apply(LogPosition { index: last.index + 1, ..last }, Some(&envelope))
+    }
+
+    fn apply(&self, at: LogPosition, entry: Option<&Envelope>) -> Result<Option<Reply>, String> {
+        let cell = self.consensus.state();
+        let archive = cell.archive();
+        let applied = cell.write(|state| state.apply(at, entry, archive.as_ref()));
+        let applied = applied.map_err(|error| error.to_string())?;
+        archive.append(applied.archived).map_err(|error| error.to_string())?;
+        Ok(applied.reply)
+    }
+
+    fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
+        self.consensus.state().read(reader)
+    }
+}
