@@ -6,14 +6,15 @@
 //! replica.
 //!
 //! * `disk`: the on-disk archive for replicas. `memory`: the in-memory archive for tests.
-//! * `keys`: the index keys of records. `reading`, `events`, `payments`: queries that combine the state and the
-//!   archive. `scoped`: the view of one application.
+//! * `keys`: the index keys of records. `reading`, `events`, `payments`, `ledger`: queries that combine the state
+//!   and the archive. `scoped`: the view of one application.
 //! * `state_cell`: holds both. `recent_hashes`: the state's last hashes.
 
 mod bounds;
 mod disk;
 mod events;
 mod keys;
+mod ledger;
 mod memory;
 mod payments;
 mod reading;
@@ -29,6 +30,8 @@ pub(crate) use disk::DiskArchive;
 pub use disk::{ArchiveOpenError, DiskArchives};
 pub use events::EventPage;
 pub use keys::{InvoiceOrder, RecordKeys};
+#[doc(hidden)]
+pub use ledger::LedgerView;
 pub use memory::MemoryArchive;
 pub use reading::{FoundInvoice, InvoicePage};
 pub use scoped::ScopedCell;
@@ -38,6 +41,7 @@ use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
+use crate::machine::ledger::LedgerPage;
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
@@ -182,6 +186,15 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
     /// Fails if the archive cannot be read.
     fn parts(&self, _tip: &ArchiveTip, _add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
         Ok(Vec::new())
+    }
+
+    /// Returns a page of the ledger from any record, because all copies of a page are equal.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    #[doc(hidden)]
+    fn ledger_page(&self, _number: u64) -> Result<Option<LedgerPage>, ArchiveUnreadable> {
+        Err(ArchiveUnreadable("this implementation cannot look up the ledger".into()))
     }
 
     /// Returns up to `limit` archived events after a sequence number, oldest first.

@@ -31,6 +31,7 @@
 //! * `Recovery` ([`recovery`]): the numbers and invoices from before a restore. [`receipt`] has the journals' records.
 //! * `ApplicationHandler` ([`applications`], `raised_indexes`): the applications that share the cluster. `Ownership`
 //!   (`ownership`): the indexes and totals of their records. [`ScopedState`] (`scoped`): what one of them sees.
+//! * `Ledger` (`ledger`): the amounts of all payments, which retention keeps.
 //! * `OfferBook` ([`offers`]): BOLT 12 offers.
 //! * `DiskSpace` ([`disk_space`]): the reserve of disk space. `Shares` ([`shares`]): the bounds on each application.
 //! * `Calendar` ([`clock`]): the corrections of dates. `DefinitionRecords` ([`definition`]): what replaces configuration keys.
@@ -63,6 +64,8 @@ pub mod gate;
 mod handlers;
 mod heights;
 mod index;
+#[doc(hidden)]
+pub mod ledger;
 pub mod level;
 mod links;
 mod member_slots;

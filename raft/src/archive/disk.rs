@@ -28,14 +28,15 @@ mod store;
 mod writer;
 
 use super::bounds::ArchiveBounds;
-use super::keys::scoped_payment_key;
-use super::records::{events_in, into_invoice, invoice_in, parts_in, payment_in};
+use super::keys::{page_key, scoped_payment_key};
+use super::records::{ALL_RECORDS, events_in, into_invoice, into_page, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveSpace, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use crate::machine::extension::RecordExtension;
+use crate::machine::ledger::LedgerPage;
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
@@ -295,6 +296,15 @@ impl ArchiveLookup for DiskArchive {
         self.find_payment(tip, Scope::Application(owner), hash)
     }
 
+    fn payment_events(
+        &self,
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        self.payments(first_record, numbers, false, limit)
+    }
+
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
         if let Some(record) = self.queue()?.waiting.get(number) {
             return Ok((record.record.clone(), record.hash_after));
@@ -459,6 +469,16 @@ impl Archive for DiskArchive {
         let index = (Scope::Cluster, InvoiceOrder::Parts, add_index..=add_index);
         let found = self.numbered(|number| tip.contains(number), index, false, 1)?;
         Ok(found.iter().flat_map(|(_, record)| parts_in(record)).cloned().collect())
+    }
+
+    fn ledger_page(&self, number: u64) -> Result<Option<LedgerPage>, ArchiveUnreadable> {
+        let digest = digest_of(&page_key(number));
+        self.find(
+            &ALL_RECORDS,
+            |queue| queue.waiting.of_page(number).cloned(),
+            |queue| queue.lookup_hash(&digest),
+            |record| into_page(record).filter(|page| page.number == number),
+        )
     }
 
     fn events_after(

@@ -40,10 +40,15 @@ pub(super) fn scoped_payment_key(scope: Scope, hash: &PaymentHash) -> PaymentHas
     PaymentHash(hasher.chain_update(hash.0).finalize().into())
 }
 
+/// Returns the key of a ledger page in the hash index.
+pub(super) fn page_key(number: u64) -> PaymentHash {
+    PaymentHash(Sha256::new_with_prefix(b"ledger page").chain_update(number.to_be_bytes()).finalize().into())
+}
+
 /// The keys of an archive record in the cluster-wide indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordKeys {
-    /// The invoice's payment hash, or a key derived from the hash of an outgoing payment.
+    /// The invoice's payment hash, or a key derived from the hash of an outgoing payment or the number of a ledger page.
     pub hash: Option<PaymentHash>,
     /// The HTLCs of the set that paid the invoice.
     pub htlcs: Vec<CircuitKey>,
@@ -83,6 +88,7 @@ impl RecordKeys {
             ArchiveRecord::Parts { add_index, .. } => {
                 Self { numbers: vec![(InvoiceOrder::Parts, *add_index)], ..Self::default() }
             }
+            ArchiveRecord::Ledger(page) => Self { hash: Some(page_key(page.number)), ..Self::default() },
             ArchiveRecord::OwnedEvents { .. } | ArchiveRecord::RefusedPayment(_) => Self::default(),
             ArchiveRecord::Events(events) => {
                 Self { first_event: events.first().map(|event| event.sequence), ..Self::default() }
@@ -116,7 +122,7 @@ impl OwnedKeys {
             ArchiveRecord::OwnedEvents { owner, events } => {
                 events.last().map(|last| (*owner, None, vec![(InvoiceOrder::OWNED_EVENTS, last.sequence)]))
             }
-            ArchiveRecord::Events(_) | ArchiveRecord::Parts { .. } => None,
+            ArchiveRecord::Events(_) | ArchiveRecord::Parts { .. } | ArchiveRecord::Ledger(_) => None,
         };
         let Some((owner, hash, numbers)) = found else { return Self::default() };
         Self {

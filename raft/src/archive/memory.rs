@@ -1,11 +1,12 @@
 use super::bounds::ArchiveBounds;
-use super::records::{RecordMap, events_in, invoice_in, parts_in, payment_in};
+use super::records::{RecordMap, events_in, into_page, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use crate::machine::extension::RecordExtension;
+use crate::machine::ledger::LedgerPage;
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
@@ -114,6 +115,15 @@ impl ArchiveLookup for MemoryArchive {
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         let scope = Scope::Application(owner);
         Ok(self.inner.read().records.of_payment(tip, scope, hash).and_then(|new| payment_in(&new.record)))
+    }
+
+    fn payment_events(
+        &self,
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        self.payments(first_record, numbers, false, limit)
     }
 
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
@@ -241,6 +251,10 @@ impl Archive for MemoryArchive {
             .numbered((Scope::Cluster, InvoiceOrder::Parts), &numbers)
             .filter(|(_, new)| tip.contains(new.number));
         Ok(found.flat_map(|(_, new)| parts_in(&new.record)).cloned().collect())
+    }
+
+    fn ledger_page(&self, number: u64) -> Result<Option<LedgerPage>, ArchiveUnreadable> {
+        Ok(self.inner.read().records.of_page(number).and_then(|new| into_page(new.record.clone())))
     }
 
     fn events_after(

@@ -1,6 +1,7 @@
-use super::keys::{OwnedKeys, scoped_payment_key};
+use super::keys::{OwnedKeys, page_key, scoped_payment_key};
 use super::{InvoiceOrder, RecordKeys};
 use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord};
+use crate::machine::ledger::LedgerPage;
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
@@ -8,6 +9,10 @@ use crate::types::{CircuitKey, PaymentHash, Scope};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
+
+/// A tip that contains every record.
+pub(super) const ALL_RECORDS: ArchiveTip =
+    ArchiveTip { first: 0, first_hash: [0; 32], next: u64::MAX, hash: [0; 32] };
 
 /// An in-memory map of archive records with all their indexes.
 #[derive(Debug, Default)]
@@ -86,7 +91,13 @@ impl RecordMap {
             .find(|new| matches!(new.record, ArchiveRecord::Payment(_) | ArchiveRecord::RefusedPayment(_)))
     }
 
-    /// Returns the records with this key in the hash index, newest first. They can be of both kinds, because a client
+    /// Returns the latest record of a ledger page.
+    pub(super) fn of_page(&self, number: u64) -> Option<&Arc<NewRecord>> {
+        self.with_key(&ALL_RECORDS, page_key(number))
+            .find(|new| matches!(new.record, ArchiveRecord::Ledger(_)))
+    }
+
+    /// Returns the records with this key in the hash index, newest first. They can be of any kind, because a client
     /// can choose a payment's key as the hash of a hold invoice.
     fn with_key(&self, tip: &ArchiveTip, key: PaymentHash) -> impl Iterator<Item = &Arc<NewRecord>> {
         let found = self.by_hash.range((key, tip.first)..(key, tip.next.max(tip.first)));
@@ -156,6 +167,13 @@ pub(super) fn payment_in(record: &ArchiveRecord) -> Option<OutgoingPayment> {
         ArchiveRecord::Payment(payment) | ArchiveRecord::RefusedPayment(payment) => {
             Some(OutgoingPayment::clone(payment))
         }
+        _ => None,
+    }
+}
+
+pub(super) fn into_page(record: ArchiveRecord) -> Option<LedgerPage> {
+    match record {
+        ArchiveRecord::Ledger(page) => Some(*page),
         _ => None,
     }
 }

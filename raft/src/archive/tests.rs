@@ -4,5 +4,6 @@ mod contract;
 mod disk;
 mod engine;
 mod generator;
+mod ledger;
 mod memory;
 mod owners;

@@ -21,6 +21,7 @@ mod in_doubt;
 mod intercepted;
 mod invoices;
 mod jamming;
+mod ledger;
 mod log;
 mod old_heights;
 mod ownership;

@@ -4,6 +4,7 @@ use mux_raft::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use mux_raft::machine::extension::RecordExtension;
+use mux_raft::machine::ledger::LedgerPage;
 use mux_raft::machine::model::Event;
 use mux_raft::machine::parts::Part;
 use mux_raft::machine::sending::OutgoingPayment;
@@ -142,6 +143,15 @@ impl ArchiveLookup for SimArchive {
         self.content.owned_payment(tip, owner, hash)
     }
 
+    fn payment_events(
+        &self,
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        self.content.payment_events(first_record, numbers, limit)
+    }
+
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
         self.content.record(number)
     }
@@ -226,6 +236,10 @@ impl Archive for SimArchive {
 
     fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
         self.content.parts(tip, add_index)
+    }
+
+    fn ledger_page(&self, number: u64) -> Result<Option<LedgerPage>, ArchiveUnreadable> {
+        self.content.ledger_page(number)
     }
 
     fn events_after(

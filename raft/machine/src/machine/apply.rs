@@ -7,7 +7,8 @@
 //! 3. Fire the deadlines, timers and expiries that the command made due.
 //! 4. Decide the sets whose settlement preconditions the command may have satisfied.
 //! 5. Prune old records.
-//! 6. Add the entry to the rolling hash.
+//! 6. Book the payments that have ended in the ledger.
+//! 7. Add the entry to the rolling hash.
 
 use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
 use super::archive_reads::{LoadedRecords, recall};
@@ -111,7 +112,13 @@ impl State {
         let mut step = ApplyEffects::default();
         if let Some(envelope) = entry {
             let overdue = self.archiving(&mut step).overdue(envelope, archive)?;
-            self.archiving(&mut step).forget_archived(envelope, archive)?;
+            let has_backlog = matches!(envelope.command, Command::Tick) && self.has_ledger_backlog();
+            let backlog = has_backlog.then(|| self.read_backlog(archive)).transpose()?;
+            // Retention must not remove a payment before the ledger has it.
+            if backlog.as_ref().is_none_or(|batch| batch.is_last) {
+                self.archiving(&mut step).forget_archived(envelope, archive)?;
+            }
+            backlog.into_iter().for_each(|batch| self.book_backlog(&mut step, batch));
             self.archiving(&mut step).wake_named(envelope);
             overdue.into_iter().for_each(|invoice| self.archiving(&mut step).wake(invoice));
         }
@@ -119,7 +126,11 @@ impl State {
             step.nodes.extend(self.core.front_nodes.keys());
         }
         self.core.applied = at;
+        let was_all_booked = self.is_all_booked();
         let reply = entry.map(|envelope| self.apply_envelope(&mut step, envelope, extension));
+        if was_all_booked && self.feature_level() >= level::LEDGER {
+            self.book_entry(&mut step)?;
+        }
         self.recalled = LoadedRecords::default();
         if self.feature_level() >= level::ARCHIVE {
             self.archiving(&mut step).archive_finished();
@@ -472,6 +483,9 @@ impl State {
             return invalid(format!("the cluster is at feature level {now}"));
         }
         self.extended.level = level;
+        if now < level::LEDGER && level >= level::LEDGER {
+            self.ledger.last_old_event = self.core.last_event;
+        }
         if now < JAMMING && level >= JAMMING {
             self.receiving(step).record_earlier_arrivals();
         }

@@ -1,11 +1,12 @@
-//! The records that move from memory to disk: finished invoices with their HTLCs, unpaid invoices, old events and
-//! finished outgoing payments.
+//! The records that move from memory to disk: finished invoices with their HTLCs, unpaid invoices, old events,
+//! finished outgoing payments and the pages of the ledger.
 //!
 //! The archive is a sequence of immutable records, numbered from 0 and derived only from the Raft log. The state holds
 //! their count and rolling hash ([`ArchiveTip`]). [`super::State::apply`] returns new records, and its caller stores
 //! them. If a retention period is set, the oldest records are pruned.
 
 use super::extension::{DecodeError, RecordExtension};
+use super::ledger::LedgerPage;
 use super::model::{Event, Htlc, Invoice};
 use super::parts::Part;
 use super::sending::OutgoingPayment;
@@ -13,6 +14,7 @@ use crate::types::{ApplicationId, CircuitKey, PaymentHash};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// The range of record numbers in the archive, with the rolling hash before the first and after the last record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +63,8 @@ pub enum ArchiveRecord {
     },
     /// A payment that failed because another client sent its hash. Only its owner sees it. Used from feature level 12 on.
     RefusedPayment(Box<OutgoingPayment>),
+    /// A page of the ledger. Used from feature level 13 on.
+    Ledger(Box<LedgerPage>),
 }
 
 impl fmt::Debug for ArchiveRecord {
@@ -73,6 +77,7 @@ impl fmt::Debug for ArchiveRecord {
             Self::Payment(payment) => f.debug_tuple("Payment").field(&payment.hash).finish(),
             Self::OwnedEvents { owner, .. } => f.debug_tuple("OwnedEvents").field(owner).finish(),
             Self::RefusedPayment(payment) => f.debug_tuple("RefusedPayment").field(&payment.hash).finish(),
+            Self::Ledger(page) => f.debug_tuple("Ledger").field(&page.number).finish(),
         }
     }
 }
@@ -183,6 +188,20 @@ pub trait ArchiveLookup: fmt::Debug {
         _owner: ApplicationId,
         _hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Err(ArchiveUnreadable::no_payments())
+    }
+
+    /// Returns up to `limit` starts and ends of finished outgoing payments, oldest first, each with its sequence number.
+    /// They are from the records that have at least the number `first_record`, also beyond the tip.
+    ///
+    /// # Errors
+    /// As for [`Self::payment`].
+    fn payment_events(
+        &self,
+        _first_record: u64,
+        _numbers: RangeInclusive<u64>,
+        _limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         Err(ArchiveUnreadable::no_payments())
     }
 

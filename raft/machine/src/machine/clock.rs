@@ -90,14 +90,20 @@ impl Calendar {
     /// the dates after a correction repeat earlier ones.
     #[must_use]
     pub fn span(&self, period: &Range<u64>) -> Range<LogTimeMs> {
+        let hull = self.spans(period).into_iter().reduce(|first, last| first.start..last.end);
+        hull.unwrap_or_else(|| period.clone())
+    }
+
+    /// Returns the ranges of log time whose dates are in a period, in ascending order.
+    #[must_use]
+    pub fn spans(&self, period: &Range<u64>) -> Vec<Range<LogTimeMs>> {
         let starts = [Correction::default()].into_iter().chain(self.corrections.iter().copied());
         let ends = self.corrections.iter().map(|next| next.from_ms).chain([LogTimeMs::MAX]);
         let parts = starts.zip(ends).map(|(Correction { from_ms, offset_ms }, end_ms)| {
             period.start.saturating_add(offset_ms).max(from_ms)
                 ..period.end.saturating_add(offset_ms).min(end_ms)
         });
-        let hull = parts.filter(|part| !part.is_empty()).reduce(|first, last| first.start..last.end);
-        hull.unwrap_or_else(|| period.clone())
+        parts.filter(|part| !part.is_empty()).collect()
     }
 
     /// Returns an event with its date instead of its log time, for display.

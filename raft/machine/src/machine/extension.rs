@@ -19,6 +19,7 @@ use super::command::Command;
 use super::credential_key::KeyPhase;
 use super::definition::DefinitionRecords;
 use super::disk_space::DiskSpace;
+use super::ledger::Ledger;
 use super::level;
 use super::offers::OfferPayment;
 use super::pruning::PruningProgress;
@@ -61,6 +62,7 @@ tagged_struct! {
         10 => pub(super) lineage: Lineage,
         12 => pub(super) definition: DefinitionRecords,
         14 => pub(super) credential_key: KeyPhase,
+        40 => pub(super) ledger: Ledger,
     }
 }
 

@@ -18,7 +18,7 @@
 //! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
-//! | 13 | 0.9.0 | a reserve of disk space; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs |
+//! | 13 | 0.9.0 | a reserve of disk space; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
 
 use super::applications::ApplicationCommand;
 use super::command::{COMMAND_FORMAT, Command};
@@ -116,6 +116,9 @@ pub const DEFINITION: u16 = 13;
 
 /// The feature level from which an outgoing payment counts with its settled HTLCs: see [`super::sending`].
 pub const SENT_AMOUNTS: u16 = 13;
+
+/// The feature level from which the ledger has its own rows, which retention keeps: see `ledger`.
+pub const LEDGER: u16 = 13;
 
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]

@@ -124,6 +124,10 @@ impl Ownership {
         self.histories.entry(owner).or_default()
     }
 
+    pub(super) fn owners_of_pruned_events(&self) -> impl Iterator<Item = ApplicationId> {
+        self.histories.iter().filter(|(_, history)| history.last_pruned_event > 0).map(|(owner, _)| *owner)
+    }
+
     pub(super) fn invoice_counts(
         &self,
         in_memory: &OwnedInvoices,

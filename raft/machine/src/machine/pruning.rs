@@ -5,6 +5,7 @@
 //! * From feature level 13 on, an invoice that must stay longer is appended again, so that it does not keep the records
 //!   behind it. Each record moves at most once per retention period.
 //! * A pruned outgoing payment that succeeded is appended again, without its details.
+//! * A page of the ledger is never pruned. It moves like an invoice that must stay.
 
 use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice};
 use super::archiving::ArchiveHandler;
@@ -137,6 +138,7 @@ impl ArchiveHandler<'_> {
     fn disposal(&self, record: &ArchiveRecord, keep_ms: LogTimeMs) -> Disposal {
         let now_ms = self.records.core.time_ms;
         let since_ms = match record {
+            ArchiveRecord::Ledger(_) => return Disposal::Move,
             ArchiveRecord::Events(events) => events.last().map(|event| event.time_ms),
             // These belong to a preceding record, which has just been pruned.
             ArchiveRecord::Parts { .. } | ArchiveRecord::OwnedEvents { .. } => None,
@@ -200,7 +202,8 @@ impl ArchiveHandler<'_> {
             ArchiveRecord::Payment(payment) => self.keep_paid_hash(*payment, extension),
             ArchiveRecord::Parts { .. }
             | ArchiveRecord::OwnedEvents { .. }
-            | ArchiveRecord::RefusedPayment(_) => {}
+            | ArchiveRecord::RefusedPayment(_)
+            | ArchiveRecord::Ledger(_) => {}
         }
     }
 

@@ -240,11 +240,12 @@ impl State {
         self.unpaid.resting_count()
     }
 
-    /// Returns whether invoices are still waiting to be expired, archived or pruned, so that the leader should propose
-    /// another entry.
+    /// Returns whether invoices are still waiting to be expired, archived, booked or pruned, so that the leader should
+    /// propose another entry.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.unpaid.has_backlog(self.core.time_ms, self.recovery.last_undecidable_invoice())
             || self.is_pruning_due()
+            || self.has_ledger_backlog()
     }
 }

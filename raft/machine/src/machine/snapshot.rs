@@ -126,16 +126,26 @@ impl State {
             lineage: self.recovery.lineage.clone(),
             definition: self.definition.clone(),
             credential_key: self.credential_key,
+            ledger: self.ledger.clone(),
         }
     }
 
     fn set_extension(&mut self, extension: StateExtension) {
-        let StateExtension { disk_space, clock, shares, pruning, lineage, definition, credential_key } =
-            extension;
+        let StateExtension {
+            disk_space,
+            clock,
+            shares,
+            pruning,
+            lineage,
+            definition,
+            credential_key,
+            ledger,
+        } = extension;
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
         self.recovery.lineage = lineage;
         self.definition = definition;
         self.credential_key = credential_key;
+        self.ledger = ledger;
     }
 
     /// Returns a copy of the stored parts of the state, without the indexes, for encoding a snapshot.
@@ -168,6 +178,7 @@ impl State {
             pruning: self.pruning,
             definition: self.definition.clone(),
             credential_key: self.credential_key,
+            ledger: self.ledger.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }

@@ -16,6 +16,7 @@ use super::desired_members::DesiredMembers;
 use super::disk_space::DiskSpace;
 use super::firewall::FirewallRules;
 use super::index::StateIndexes;
+use super::ledger::Ledger;
 use super::level;
 use super::member_slots::MemberSlots;
 use super::model::{
@@ -115,6 +116,8 @@ pub struct State {
     pub(super) definition: DefinitionRecords,
     /// The credential key that is in force, from feature level 13 on.
     pub(super) credential_key: KeyPhase,
+    /// The amounts of all payments, from feature level 13 on.
+    pub(super) ledger: Ledger,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

@@ -3,6 +3,7 @@
 use super::*;
 use crate::applications::{raise_to, shared_cluster};
 use crate::bolt12_offers::propose_for;
+use crate::ledger::{net_msat, totals};
 use crate::ownership::assert_views_match;
 use crate::support::bolt12::{offer_payment, put_offer};
 use mux_raft::backup::{BackupFrames, BackupLabel, inspect};
@@ -98,4 +99,25 @@ fn a_receipt_without_parts_brings_back_the_payment_of_an_offer_that_the_backup_l
     assert_eq!((new.state.offers().count(), new.find(1).description.as_str()), (0, "tea"));
     assert_eq!(new.find(1).offer_payment(), Some(offer_payment(1)));
     assert!(settled_events(&new).last().unwrap().sequence <= new.state.last_offer_event());
+}
+
+#[test]
+fn a_recovered_payment_returns_to_its_period_even_without_its_event_or_after_later_payments() {
+    for (has_events, is_late) in [(true, false), (false, false), (true, true)] {
+        let mut old = shared_cluster();
+        let mut restore = Restore { takeover: Some(Takeover::default()), ..Restore::backup_of(&old) };
+        old.pass(1_000);
+        pay(&mut old, owned_htlc(1, whole_htlc(1, 1)));
+        let mut receipt = Box::new(cell(&old).find_receipt(&hash(1)).unwrap().unwrap());
+        receipt.events.retain(|_, _| has_events);
+        restore.records.extend((!is_late).then(|| JournalRecord::Receipt(receipt.clone())));
+        let (mut new, _) = restore.run();
+        let later = issued_by(&new, whole_htlc(2, 2));
+        pay(&mut new, later);
+        new.run(Command::Recovery(RecoveryCommand::AddReceipt { receipt, are_numbers_free: true }));
+        let period = NOW..NOW + 2_000;
+        assert_eq!(totals(&new, scope_of(1), &period), totals(&old, scope_of(1), &period));
+        assert_eq!([period, 0..u64::MAX].map(|period| net_msat(&new, &period)), [1_000, 2_000]);
+        new.assert_snapshot_is_complete();
+    }
 }

@@ -1,0 +1,161 @@
+//! The ledger: one row for each movement of money, from feature level 13 on.
+//!
+//! * A row has amounts, an owner and a front node, but no personal data, so retention never removes it.
+//! * Rows are in the order of time. Each [`ROWS_PER_PAGE`] of them become an archive record. Pages carry running totals,
+//!   so the totals of a period need only the pages at its ends.
+//! * The few rows that do not fit that order are *loose*, and stay in memory.
+//!
+//! `row` has the rows and their sums. `booking` derives them from events and outgoing payments, and `backlog` finds
+//! those that an upgrade or a restore has left unbooked.
+
+mod backlog;
+mod booking;
+mod row;
+
+pub use row::{LedgerRow, RowKind, Sums, Totals, is_internal};
+
+use super::level;
+use super::state::State;
+use crate::types::{ApplicationId, CircuitKey, LogTimeMs, PaymentHash, Scope};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of rows in every page. This is part of the stored format.
+pub const ROWS_PER_PAGE: usize = 64;
+
+/// A page's share of the running totals is at most this many sums. With more sums, only some pages have the totals.
+const SUMS_PER_PAGE: usize = 4;
+
+/// Consecutive rows in the archive. This is a stored format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LedgerPage {
+    /// The number of pages before this one.
+    pub number: u64,
+    /// The rows, oldest first.
+    pub rows: Vec<LedgerRow>,
+    /// The totals of this page and all earlier ones.
+    pub totals: Option<Totals>,
+}
+
+/// How far the events and the outgoing payments are booked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Progress {
+    event: u64,
+    payment: u64,
+    /// No archive record before this one has an unbooked event.
+    record: u64,
+}
+
+/// The snapshot section of the ledger.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    booked: Progress,
+    /// The last event before feature level 13. Earlier exports dated rows by their events, and those dates must stay.
+    pub(super) last_old_event: u64,
+    pages: u64,
+    /// The rows after the last page.
+    recent: Vec<LedgerRow>,
+    /// The time of the last row in order.
+    latest_ms: LogTimeMs,
+    /// The totals of the rows in order.
+    totals: Totals,
+    /// The payments that a restore recovered after later ones were booked.
+    recovered: Vec<LedgerRow>,
+    /// The HTLCs that were settled against their decision. A late receipt can still turn one into a part of its invoice.
+    unexpected: BTreeMap<CircuitKey, LedgerRow>,
+    /// The payments of the cluster to itself of which only one side is booked.
+    half_booked: BTreeSet<PaymentHash>,
+    /// Until when retention had removed incoming payments before feature level 13, by owner. `None` is for all rows.
+    pruned_until: BTreeMap<Option<ApplicationId>, LogTimeMs>,
+}
+
+impl Ledger {
+    /// Returns the number of pages in the archive.
+    #[must_use]
+    pub fn page_count(&self) -> u64 {
+        self.pages
+    }
+
+    /// Returns the rows after the last page.
+    #[must_use]
+    pub fn recent_rows(&self) -> &[LedgerRow] {
+        &self.recent
+    }
+
+    /// Returns the rows that are in no page's rows or totals.
+    pub fn loose_rows(&self) -> impl Iterator<Item = &LedgerRow> {
+        self.recovered.iter().chain(self.unexpected.values())
+    }
+
+    /// Returns the log time until which a scope may lack rows or their details, because of pruning before the upgrade.
+    #[must_use]
+    pub fn pruned_until_ms(&self, scope: Scope) -> Option<LogTimeMs> {
+        self.pruned_until.get(&scope.application()).copied()
+    }
+
+    /// Returns whether an application owns any row.
+    #[must_use]
+    pub fn has_rows_of(&self, id: ApplicationId) -> bool {
+        let owners = self.totals.0.keys().map(|(owner, _)| *owner);
+        owners.chain(self.loose_rows().map(|row| row.owner)).any(|owner| owner == Some(id))
+    }
+
+    /// Adds a row, and returns the page that it completes.
+    fn add(&mut self, row: LedgerRow) -> Option<LedgerPage> {
+        if let Some(key) = row.circuit_key() {
+            self.unexpected.remove(&key);
+        }
+        if row.kind == RowKind::Received && row.node.is_none() {
+            self.note_pruned(row.owner, row.time_ms);
+        }
+        if row.time_ms < self.latest_ms {
+            self.recovered.push(row);
+            return None;
+        }
+        self.latest_ms = row.time_ms;
+        self.totals.add_row(&row);
+        self.recent.push(row);
+        if self.recent.len() < ROWS_PER_PAGE {
+            return None;
+        }
+        let number = self.pages;
+        self.pages = number.saturating_add(1);
+        let interval = self.totals.0.len().div_ceil(SUMS_PER_PAGE).next_power_of_two();
+        let totals = number.is_multiple_of(interval as u64).then(|| self.totals.clone());
+        Some(LedgerPage { number, rows: std::mem::take(&mut self.recent), totals })
+    }
+
+    fn note_pruned(&mut self, owner: Option<ApplicationId>, time_ms: LogTimeMs) {
+        for key in [None, owner] {
+            let until_ms = self.pruned_until.entry(key).or_default();
+            *until_ms = time_ms.max(*until_ms);
+        }
+    }
+}
+
+impl State {
+    /// Returns the ledger, unless the feature level is too low or ticks are still booking earlier payments.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ledger(&self) -> Option<&Ledger> {
+        (self.feature_level() >= level::LEDGER && self.is_all_booked()).then_some(&self.ledger)
+    }
+
+    pub(super) fn has_ledger_backlog(&self) -> bool {
+        self.feature_level() >= level::LEDGER && !self.is_all_booked()
+    }
+
+    pub(super) fn is_all_booked(&self) -> bool {
+        let Progress { event, payment, .. } = self.ledger.booked;
+        (event, payment) == (self.core.last_event, self.payment_sequence())
+    }
+
+    /// Returns the progress of a ledger that lacks nothing.
+    fn full_progress(&self) -> Progress {
+        Progress {
+            event: self.core.last_event,
+            payment: self.payment_sequence(),
+            record: self.extended.archive.next,
+        }
+    }
+}
