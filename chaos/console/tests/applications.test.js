@@ -35,6 +35,10 @@ describe("applications and the Ledger page", () => {
     assert(text.includes(`"shop;'=1+1;b"`), text);
     assert.match(await totals(page), /desk\s+[\d,]+\s+34,000[^]*shop\s+[\d,]+\s+21,000/);
     await audit(page, "ledger-desktop");
+    await click(page, "Show statement");
+    const statement = await page.getByRole("region", { name: "Statement per application" }).innerText();
+    assert.match(statement, /desk\s+0\s+34,000[^]*shop\s+0\s+21,000[^]*All\s+0/);
+    await audit(page, "statement-desktop");
     await page.getByLabel("Application", { exact: true }).fill("nobody");
     await click(page, "Download");
     await sees(page, "Unknown application");

@@ -33,6 +33,7 @@ use mux_proto::mux::v1::offer_service_server::OfferServiceServer;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
 use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
+use mux_proto::mux::v1::statement_service_server::StatementServiceServer;
 use mux_proto::mux::v1::webhook_service_server::WebhookServiceServer;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_common::error_chain::chain;
@@ -125,6 +126,7 @@ fn reflection() -> anyhow::Result<Routes> {
         .with_service_name("mux.v1.PayingNodeService")
         .with_service_name("mux.v1.RouteHintService")
         .with_service_name("mux.v1.SendingService")
+        .with_service_name("mux.v1.StatementService")
         .with_service_name("mux.v1.WebhookService")
         .with_service_name("lnrpc.Lightning")
         .with_service_name("lnrpc.State")
@@ -145,6 +147,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(AddressServiceServer::new(AddressApi(Arc::clone(&context))))
         .add_service(ApplicationServiceServer::new(ApplicationApi(Arc::clone(&context))))
         .add_service(LedgerServiceServer::new(LedgerApi(Arc::clone(&context))))
+        .add_service(StatementServiceServer::new(LedgerApi(Arc::clone(&context))))
         .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
         .add_service(BooksServiceServer::new(BooksApi(Arc::clone(&context))))
         .add_service(CertificateServiceServer::new(CertificateApi(Arc::clone(&context))))

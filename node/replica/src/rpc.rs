@@ -137,6 +137,7 @@ pub const RPCS: &[Rpc] = &[
         .post("/mux/v1/front-node/mode"),
     rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
     scoped("/mux.v1.LedgerService/ExportLedger", BOOKS).get("/mux/v1/ledger"),
+    scoped("/mux.v1.StatementService/GetStatement", BOOKS).get("/mux/v1/statement"),
     rpc("/mux.v1.BooksService/CheckBooks", BOOKS).long_lived(),
     rpc("/mux.v1.DecommissionService/ListUnfinishedWork", BOOKS),
     granted(Administration, "/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN)

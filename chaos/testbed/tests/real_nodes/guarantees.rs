@@ -25,6 +25,8 @@ async fn two_of_three_initial_members_collect_a_hold_invoice_after_a_force_close
     held.wait_on_chain(&network).await;
     held.settle(&network).await;
     assert_collected(&network, &[(0, &held)]).await;
+    let rows = super::ledger::rows(&network).await;
+    assert_eq!(rows.iter().map(|row| row["on_chain"].as_str()).collect::<Vec<_>>(), [Some("yes")]);
     network.end().await;
 }
 

@@ -18,6 +18,8 @@ const HINT_FEE_MSAT: u32 = 1_501;
 const PART_MSAT: u64 = 6_000_000_007;
 const HOLD_MSAT: u64 = 400_000_123;
 const TRANSFER_MSAT: u64 = 30_000_456;
+/// Retention keeps an invoice until its HTLCs have expired.
+const BLOCKS_TO_EXPIRY: u32 = 300;
 
 scenario!(all: each_front_nodes_total_equals_the_change_of_its_channel_balances);
 async fn each_front_nodes_total_equals_the_change_of_its_channel_balances(backend: Backend) {
@@ -62,7 +64,79 @@ async fn each_front_nodes_total_equals_the_change_of_its_channel_balances(backen
         assert_eq!(changes().await, net, "{ledger:#}");
     }
     println!("the change of the channel balances, in msat: {net:?}");
+
+    network.step("the statement has the same totals, and the rows mark the transfer");
+    let statement = network.muxcli("ledger statement").await;
+    assert_eq!(totals(&statement, "front_node", "closing_msat"), net);
+    assert_sent_rows(network, &rows(network).await);
+    if !backend.is_cln() {
+        Box::pin(assert_retention_keeps_amounts(&mut setup.network, &statement)).await;
+    }
     setup.network.end().await;
+}
+
+/// Returns the rows of the whole ledger.
+pub(super) async fn rows(network: &Network) -> Vec<Value> {
+    let file = network.cluster.dir().join("ledger.jsonl");
+    network.muxcli(&format!("ledger export --output {}", file.display())).await;
+    std::fs::read_to_string(file).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn assert_sent_rows(network: &Network, rows: &[Value]) {
+    let sent: Vec<_> = rows.iter().filter(|row| row["kind"] == "sent").collect();
+    assert_eq!(sent.len(), 2, "{rows:#?}");
+    assert_eq!(sent[0]["payee"], network.payers[1].pubkey.as_str());
+    for row in &sent {
+        let preimage = hex::decode(row["preimage"].as_str().unwrap()).unwrap();
+        assert_eq!(row["payment_hash"], Preimage(preimage.try_into().unwrap()).payment_hash().to_string());
+    }
+    for row in rows {
+        assert_eq!(row["internal"] == "yes", row["payment_hash"] == sent[1]["payment_hash"], "{row}");
+    }
+}
+
+async fn assert_retention_keeps_amounts(network: &mut Network, statement: &Value) {
+    network.step("an application is removed, and retention removes the paid invoices three days later");
+    let mut expected = rows(network).await;
+    for row in &mut expected {
+        (row["description"], row["payee"]) = (Value::from(""), Value::from(""));
+    }
+    network.muxcli("app remove store --yes").await;
+    for at in 0..network.cluster.replicas.len() {
+        let replica = &mut network.cluster.replicas[at];
+        replica.process.kill().await.unwrap();
+        replica.start_as.wall_offset_ms = 3 * 86_400_000;
+        network.cluster.restart_replica(at).unwrap();
+    }
+    let (network, cluster) = (&*network, &network.cluster);
+    let confirm = || async {
+        cluster.muxcli(0, &["cluster", "confirm-time", "--force"]).await.ok()?.done().then_some(())
+    };
+    until("the time is confirmed", TIMEOUT, confirm).await.unwrap();
+    // With stale heights, retention would keep some invoices for another period.
+    network.mine(BLOCKS_TO_EXPIRY).await;
+    let height = network.fronts[0].info().await.block_height;
+    let knows_height = || async {
+        let status = cluster.replicas[0].client.status().await.ok()?;
+        status.front_nodes.iter().all(|front| front.block_height == height).then_some(())
+    };
+    until("the cluster knows the blocks", TIMEOUT, knows_height).await.unwrap();
+    network.muxcli("settings --keep-finished 1").await;
+    let is_pruned = || async {
+        let listed = network.muxcli("invoice list").await;
+        listed["invoices"]
+            .as_array()?
+            .iter()
+            .all(|invoice| invoice["amount_received_msat"] == 0)
+            .then_some(())
+    };
+    until("the paid invoices are pruned", TIMEOUT, is_pruned).await.unwrap();
+    // An outgoing payment can lose its details a tick later.
+    let is_reduced = || async { (rows(network).await == expected).then_some(()) };
+    if until("the rows have no personal data", TIMEOUT, is_reduced).await.is_err() {
+        assert_eq!(rows(network).await, expected);
+    }
+    assert_eq!(&network.muxcli("ledger statement").await, statement);
 }
 
 /// Adds the front node carol, with a channel from the hub.

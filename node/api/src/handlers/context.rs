@@ -295,7 +295,9 @@ impl Context {
         let found = self.read_cluster(|state| {
             let all = state.all_applications();
             let is_known = |id: &ApplicationId| {
-                all.contains_key(id) || !state.scoped(Scope::Application(*id)).invoice_counts().is_empty()
+                all.contains_key(id)
+                    || !state.scoped(Scope::Application(*id)).invoice_counts().is_empty()
+                    || state.ledger().is_some_and(|ledger| ledger.has_rows_of(*id))
             };
             let removed = all.values().filter(|application| application.name == name);
             (state.application_named(name).map(|application| application.id))

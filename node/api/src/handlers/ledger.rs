@@ -1,30 +1,42 @@
-//! `mux.v1.LedgerService`: the money that the cluster received and sent in a period.
+//! `mux.v1.LedgerService` and `mux.v1.StatementService`: the money that the cluster received and sent in a period.
 //!
-//! The rows follow the final events of invoices and outgoing payments, which only ever get appended.
-//!
-//! * `cursor` turns the period into ranges of both kinds of events, and `reader` merges them by time.
-//! * `entry` derives the amounts, and `format` writes the rows and totals.
+//! * `booked` exports the rows of the state machine's ledger, and `statement` reads its totals.
+//! * Until that ledger is complete, `unbooked` derives the same rows from the events that `cursor` selects.
+//! * `entry` adds the details, and `format` writes the rows and totals.
 //! * `caveats` finds what a restore or an unfinished payment leaves out.
 
+mod booked;
 mod caveats;
 mod cursor;
 mod entry;
 mod format;
-mod reader;
+mod statement;
+mod unbooked;
 
 use super::RpcResult;
 use super::context::Context;
 use super::error::ApiError;
+use booked::RowCursor;
 use caveats::Caveats;
 use cursor::Cursor;
-use entry::Entry;
+use entry::Page;
 use mux_proto::mux::v1::ledger_service_server::LedgerService;
-use mux_proto::mux::v1::{Consistency, ExportLedgerRequest, ExportLedgerResponse, LedgerFormat};
+use mux_proto::mux::v1::statement_service_server::StatementService;
+use mux_proto::mux::v1::{
+    Consistency, ExportLedgerRequest, ExportLedgerResponse, GetStatementRequest, LedgerFormat, Statement,
+};
+use mux_raft::archive::LedgerView;
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::{ArchiveUnreadable, State, level};
 use mux_raft::types::Scope;
+use std::ops::Range;
 use std::sync::Arc;
 use tonic::{Request, Response};
 
-/// The implementation of `mux.v1.LedgerService`.
+const OUTDATED_CURSOR: &str =
+    "the cursor is from before a restore or from another cluster: start the export again";
+
+/// The implementation of `mux.v1.LedgerService` and `mux.v1.StatementService`.
 #[derive(Clone)]
 pub(crate) struct LedgerApi(pub(crate) Arc<Context>);
 
@@ -35,50 +47,102 @@ impl LedgerService for LedgerApi {
     }
 }
 
+#[tonic::async_trait]
+impl StatementService for LedgerApi {
+    async fn get_statement(&self, request: Request<GetStatementRequest>) -> RpcResult<Statement> {
+        Ok(Response::new(statement::get(&self.0, request.into_inner()).await?))
+    }
+}
+
 async fn export(
     context: &Arc<Context>,
     request: ExportLedgerRequest,
 ) -> Result<ExportLedgerResponse, ApiError> {
-    let period = request.from_ms..if request.to_ms == 0 { u64::MAX } else { request.to_ms };
-    if period.is_empty() {
-        return Err(ApiError::Invalid("the period is empty: its end must be after its start".into()));
-    }
+    let period = period_of(request.from_ms, request.to_ms)?;
     let file_format = LedgerFormat::try_from(request.format)
         .map_err(|_| ApiError::Invalid(format!("unknown ledger format {}", request.format)))?;
     context.barrier(Consistency::Linearizable.into()).await?;
-    let scope = match request.application.as_str() {
-        "" => context.scope(),
-        name => Scope::Application(context.application_named(name)?),
-    };
-    let resumed = match request.cursor.as_str() {
-        "" => None,
-        text => Some(context.read_cluster(|state| Cursor::resume(text, state))?),
-    };
-    let own = Arc::clone(context);
+    let (scope, own) = (scope_of(context, &request.application)?, Arc::clone(context));
+    let cursor = request.cursor;
     let work = context.console_work(move |cell, _| {
-        let cell = cell.unscoped();
-        let (cursor, caveats) = match resumed {
-            Some(cursor) => (cursor, Caveats::default()),
-            None => {
-                let closed_until_ms = own.clocks.get().map_or(u64::MAX, |clocks| clocks.closed_until_ms());
-                let cursor = Cursor::start(cell, &period, closed_until_ms)?;
-                (cursor, Caveats::of(&own, scope, &period))
-            }
-        };
-        let gaps = caveats.gaps.into_iter().map(Entry::gap).collect();
-        let page = reader::read_page(cell, &own.addresses.current(), scope, cursor, gaps)?;
-        let written = format::write(&own, &page.entries, file_format, resumed.is_none());
-        Ok(written.map(|written| ExportLedgerResponse {
-            next_cursor: page.next.map(|next| next.to_string()).unwrap_or_default(),
-            notes: caveats
-                .notes
-                .into_iter()
-                .chain(page.entries.iter().filter_map(Entry::partial_note))
-                .collect(),
-            closed: cursor.is_closed,
-            reached_ms: page.reached_ms,
-            ..written
+        Ok(read_page(&own, cell.unscoped(), scope, &period, &cursor).and_then(|page| {
+            format::write(&own, page, file_format, cursor.is_empty())
+                .map_err(|error| ApiError::Internal(error.to_string()))
         }))
     });
-    work.await?.map_err(|error| ApiError::Internal(error.to_string()))
+    work.await?
+}
+
+/// Reads the page that follows a cursor. An export stays with the source of its first page.
+fn read_page(
+    context: &Context,
+    cell: &StateCell,
+    scope: Scope,
+    period: &Range<u64>,
+    cursor: &str,
+) -> Result<Page, ApiError> {
+    let unreadable = |error: ArchiveUnreadable| ApiError::Internal(error.to_string());
+    let (ledger, generation) = (cell.scoped(scope).ledger(), cell.read(State::generation));
+    let (addresses, mut page) = (context.addresses.current(), Page::default());
+    if cursor.is_empty() {
+        let Caveats { gaps, notes } = Caveats::of(context, scope, period);
+        gaps.into_iter().for_each(|gap| page.add_gap(gap));
+        page.notes = notes;
+    }
+    let read = match (cursor.strip_prefix(booked::PREFIX), &ledger) {
+        (Some(_), None) => return Err(unbooked_error(context)),
+        (Some(text), Some(ledger)) => {
+            let resumed = RowCursor::resume(text, ledger, period, generation)?;
+            booked::read_page(cell, &addresses, ledger, period, resumed, &mut page)
+        }
+        (None, Some(ledger)) if cursor.is_empty() => {
+            RowCursor::start(ledger, period, generation, is_closed(context, ledger, period))
+                .and_then(|first| booked::read_page(cell, &addresses, ledger, period, first, &mut page))
+        }
+        (None, _) if cursor.is_empty() => Cursor::start(cell, period, closed_until_ms(context))
+            .and_then(|first| unbooked::read_page(cell, &addresses, scope, first, &mut page)),
+        (None, _) => {
+            let resumed = cell.read(|state| Cursor::resume(cursor, state))?;
+            unbooked::read_page(cell, &addresses, scope, resumed, &mut page)
+        }
+    };
+    read.map(|()| page).map_err(unreadable)
+}
+
+fn period_of(from_ms: u64, to_ms: u64) -> Result<Range<u64>, ApiError> {
+    let period = from_ms..if to_ms == 0 { u64::MAX } else { to_ms };
+    if period.is_empty() {
+        return Err(ApiError::Invalid("the period is empty: its end must be after its start".into()));
+    }
+    Ok(period)
+}
+
+fn scope_of(context: &Context, application: &str) -> Result<Scope, ApiError> {
+    Ok(match application {
+        "" => context.scope(),
+        name => Scope::Application(context.application_named(name)?),
+    })
+}
+
+/// Returns the date before which no correction of the time can put a row.
+fn closed_until_ms(context: &Context) -> u64 {
+    context.clocks.get().map_or(u64::MAX, |clocks| clocks.closed_until_ms())
+}
+
+fn is_closed(context: &Context, ledger: &LedgerView<'_>, period: &Range<u64>) -> bool {
+    period.end <= ledger.date_ms.min(closed_until_ms(context))
+}
+
+/// Explains why the state machine's ledger cannot be read.
+fn unbooked_error(context: &Context) -> ApiError {
+    if context.read_cluster(State::feature_level) < level::LEDGER {
+        return ApiError::Precondition(format!(
+            "statements need feature level {}: upgrade every replica to {} or later, or use `muxcli ledger export`",
+            level::LEDGER,
+            level::version_of(level::LEDGER)
+        ));
+    }
+    let why = "the cluster is still adding the payments from before an upgrade or a restore to the ledger: try again \
+               shortly";
+    ApiError::Unavailable(why.into())
 }

@@ -137,7 +137,7 @@ pub enum Command {
     /// with `muxcli macaroon revoke`.
     #[command(subcommand)]
     Budget(BudgetCommand),
-    /// Export all money received and sent, for accounting.
+    /// Export all money received and sent, or print a statement, for accounting.
     #[command(subcommand)]
     Ledger(LedgerCommand),
     /// List HTLCs, or resolve one manually.

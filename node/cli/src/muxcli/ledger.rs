@@ -1,5 +1,6 @@
-//! `muxcli ledger export`.
+//! `muxcli ledger`, and its command `export`.
 
+mod statement;
 mod summary;
 
 use super::app::parse_name;
@@ -33,20 +34,42 @@ pub enum LedgerCommand {
     ///
     /// Exits with code 1 after writing the rows if some may be missing.
     Export(LedgerExportArgs),
+    /// Print a period's opening total, money in and out, fees and closing total, per application and per front node.
+    ///
+    /// Exits with code 1 after printing them if payments may be missing.
+    Statement(Selection),
 }
 
-/// `muxcli ledger export`
+/// The rows that a command reads.
 #[derive(Debug, Args)]
-pub struct LedgerExportArgs {
+pub struct Selection {
     /// First day or month in UTC, such as 2026-03-01 or 2026-03, or an RFC 3339 time. Default: the first payment.
     #[arg(long, value_name = "DATE", value_parser = parse_period)]
     from: Option<Range<u64>>,
     /// Last day or month, which is included, or an RFC 3339 time, which is not. Default: now.
     #[arg(long, value_name = "DATE", value_parser = parse_period)]
     to: Option<Range<u64>>,
-    /// Export only the application with this name or id.
+    /// Include only the application with this name or id.
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     app: Option<String>,
+}
+
+impl Selection {
+    /// Returns a request's `from_ms`, `to_ms` and `application`.
+    fn fields(&self) -> (u64, u64, String) {
+        (
+            self.from.as_ref().map_or(0, |period| period.start),
+            self.to.as_ref().map_or(0, |period| period.end.max(1)),
+            self.app.clone().unwrap_or_default(),
+        )
+    }
+}
+
+/// `muxcli ledger export`
+#[derive(Debug, Args)]
+pub struct LedgerExportArgs {
+    #[command(flatten)]
+    selection: Selection,
     /// The format of the rows. Default: jsonl if the file's name ends in .jsonl or .json, and otherwise csv.
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<FileFormat>,
@@ -70,13 +93,8 @@ impl LedgerExportArgs {
             Some(FileFormat::Jsonl) => LedgerFormat::JsonLines,
             Some(FileFormat::Csv) | None => LedgerFormat::Csv,
         };
-        ExportLedgerRequest {
-            from_ms: self.from.as_ref().map_or(0, |period| period.start),
-            to_ms: self.to.as_ref().map_or(0, |period| period.end.max(1)),
-            application: self.app.clone().unwrap_or_default(),
-            format: format.into(),
-            cursor: String::new(),
-        }
+        let (from_ms, to_ms, application) = self.selection.fields();
+        ExportLedgerRequest { from_ms, to_ms, application, format: format.into(), cursor: String::new() }
     }
 }
 
@@ -85,7 +103,13 @@ pub(super) async fn run(
     command: LedgerCommand,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let LedgerCommand::Export(mut args) = command;
+    match command {
+        LedgerCommand::Export(args) => export(client, args, as_json).await,
+        LedgerCommand::Statement(selection) => statement::run(client, &selection, as_json).await,
+    }
+}
+
+async fn export(client: &mut Client, mut args: LedgerExportArgs, as_json: bool) -> Result<String, Failure> {
     args.output = args.output.filter(|path| path.as_os_str() != "-");
     if as_json && args.output.is_none() {
         let remedy = "--json prints the totals, so it needs --output: for rows in JSON, use --format jsonl";
@@ -95,7 +119,7 @@ pub(super) async fn run(
     let summary = download(client, args.request(), &mut destination).await?;
     destination.finish()?;
     warn(&summary.notes);
-    if args.to.is_some() && !summary.is_closed {
+    if args.selection.to.is_some() && !summary.is_closed {
         note("warning: the period has not ended, so a later export can have more rows");
     }
     let mut totals = render(as_json, &summary.json(), &summary.text());

@@ -1,4 +1,4 @@
-// The Ledger page: downloads the ledger of a period, and shows its totals.
+// The Ledger page: shows the statement of a period, and downloads its ledger.
 
 import { get, ownApplication } from "../api.js";
 import { h, redraw } from "../dom.js";
@@ -8,7 +8,8 @@ import { Form, card, field, foreign, select, table } from "../parts.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
-/** @typedef {Map<string, { name: string, sums: bigint[] }>} Totals */
+/** @typedef {{ name: string, sums: bigint[] }} Line */
+/** @typedef {Map<string, Line>} Totals */
 
 const AMOUNTS = /** @type {const} */ ([
   ["net_msat", "Net#"],
@@ -16,6 +17,16 @@ const AMOUNTS = /** @type {const} */ ([
   ["hint_fee_msat", "Hint fees#"],
   ["sent_msat", "Sent#"],
   ["routing_fee_msat", "Routing fees#"],
+  ["lost_msat", "Lost#"],
+]);
+
+const STATEMENT_AMOUNTS = /** @type {const} */ ([
+  ["opening_msat", "Opening#"],
+  ["received_msat", "Received#"],
+  ["hint_fee_msat", "Hint fees#"],
+  ["sent_msat", "Sent#"],
+  ["routing_fee_msat", "Routing fees#"],
+  ["closing_msat", "Closing#"],
   ["lost_msat", "Lost#"],
 ]);
 
@@ -70,7 +81,19 @@ function addTotal(totals, key, name, more) {
  */
 export function ledgerPage({ signal }) {
   let summary = new Summary();
-  const form = new Form((text) => download(text, (summary = new Summary()), signal));
+  /** @type {Message<"Statement"> | null} */
+  let statement = null;
+  let wantsFile = false;
+  const form = new Form(async (text) => {
+    [summary, statement] = [new Summary(), null];
+    if (wantsFile) await download(text, summary, signal);
+    else statement = await get("statement", selectionOf(text));
+  });
+  /** @type {(label: string, isFile: boolean) => import("../dom.js").View} */
+  const button = (label, isFile) => {
+    const props = { type: "submit", onclick: () => void (wantsFile = form.isBusy ? wantsFile : isFile) };
+    return h(isFile ? "button" : "button.primary", props, form.isBusy && wantsFile === isFile ? "Working…" : label);
+  };
   const fields = [
     periodFields(),
     !ownApplication() && field("Application", h("input", { name: "application", placeholder: "All" })),
@@ -78,7 +101,7 @@ export function ledgerPage({ signal }) {
   ];
   const status = () => {
     const rows = plural(summary.rows, "row");
-    if (!form.isBusy) return summary.fileName && `Saved ${rows} as ${summary.fileName}.`;
+    if (!form.isBusy || !wantsFile) return summary.fileName && `Saved ${rows} as ${summary.fileName}.`;
     return summary.reachedMs === "0" ? "Exporting…" : `Exported ${rows}, up to ${time(summary.reachedMs)}…`;
   };
   const view = () => [
@@ -87,12 +110,18 @@ export function ledgerPage({ signal }) {
       { class: "card stack" },
       h("p", {}, "The file has one row for each part of an incoming payment, and one for each outgoing payment."),
       h("div.fields", {}, fields),
-      h("div.actions", {}, h("button.primary", { type: "submit" }, form.isBusy ? "Working…" : "Download")),
+      h("div.actions", {}, button("Show statement", false), button("Download", true)),
       h("p.muted", { role: "status" }, status()),
     ),
+    statement && statementView(statement),
     summary.fileName && result(summary),
   ];
   return { title: "Ledger", view };
+}
+
+/** @param {(name: string) => string} text */
+function selectionOf(text) {
+  return { ...periodOf(text), application: ownApplication() || text("application").trim() };
 }
 
 /**
@@ -101,20 +130,21 @@ export function ledgerPage({ signal }) {
  * @param {AbortSignal} signal
  */
 async function download(text, summary, signal) {
-  const application = ownApplication() || text("application").trim();
+  const selection = selectionOf(text);
   /** @type {"LEDGER_FORMAT_CSV" | "LEDGER_FORMAT_JSON_LINES"} */
   const format = text("format") === "csv" ? "LEDGER_FORMAT_CSV" : "LEDGER_FORMAT_JSON_LINES";
   const parts = [];
   let cursor = "";
   do {
-    const page = await fetchPage(!cursor, () => get("ledger", { ...periodOf(text), application, format, cursor }));
+    const page = await fetchPage(!cursor, () => get("ledger", { ...selection, format, cursor }));
     if (signal.aborted) throw new Error("The ledger was not saved, because you left its page.");
     parts.push(new Blob([page.text]));
     summary.add(page);
     cursor = page.next_cursor;
     redraw();
   } while (cursor);
-  const words = ["ledger", application, text("from"), "to", text("to"), summary.gaps.length > 0 && "incomplete"];
+  const period = [text("from"), "to", text("to")];
+  const words = ["ledger", selection.application, ...period, summary.gaps.length > 0 && "incomplete"];
   summary.fileName = `${words.filter(Boolean).join("-")}.${text("format")}`;
   saveFile(summary.fileName, parts);
 }
@@ -122,24 +152,55 @@ async function download(text, summary, signal) {
 /** @param {Summary} summary */
 function result({ gaps, notes, isClosed, applications, frontNodes }) {
   return [
-    gaps.map((gap) => h("p.verdict.bad", { role: "alert" }, "The ledger may be incomplete: ", foreign(gap), ".")),
-    notes.map((note) => h("p.verdict.warn", {}, "Note: ", foreign(note), ".")),
-    !isClosed && h("p.verdict.info", {}, "The period has not ended, so a later export can have more rows."),
-    totalsCard("Application", applications),
-    totalsCard("Front node", frontNodes),
+    caveats(gaps, notes, isClosed),
+    totalsCard("Totals", "Application", AMOUNTS, byName([...applications.values()])),
+    totalsCard("Totals", "Front node", AMOUNTS, byName([...frontNodes.values()])),
+  ];
+}
+
+/** @param {Message<"Statement">} statement */
+function statementView({ applications, front_nodes: frontNodes, total, gaps, notes, closed }) {
+  /** @type {(name: string, amounts: Message<"StatementLine">) => Line} */
+  const line = (name, amounts) => ({ name, sums: STATEMENT_AMOUNTS.map(([amount]) => BigInt(amounts[amount])) });
+  const all = total ? [line("All", total)] : [];
+  const owners = applications.map((one) => line(one.application || "No application", one));
+  const nodes = frontNodes.map((one) => line(one.front_node || "Unknown", one));
+  return [
+    caveats(gaps, notes, closed),
+    totalsCard("Statement", "Application", STATEMENT_AMOUNTS, [...byName(owners), ...all]),
+    totalsCard("Statement", "Front node", STATEMENT_AMOUNTS, [...byName(nodes), ...all]),
   ];
 }
 
 /**
- * @param {string} group
- * @param {Totals} totals
+ * @param {string[]} gaps
+ * @param {string[]} notes
+ * @param {boolean} isClosed
  */
-function totalsCard(group, totals) {
-  const sorted = [...totals.values()].sort((one, other) => one.name.localeCompare(other.name));
-  const rows = sorted.map(({ name, sums }) => {
+function caveats(gaps, notes, isClosed) {
+  return [
+    gaps.map((gap) => h("p.verdict.bad", { role: "alert" }, "The ledger may be incomplete: ", foreign(gap), ".")),
+    notes.map((note) => h("p.verdict.warn", {}, "Note: ", foreign(note), ".")),
+    !isClosed && h("p.verdict.info", {}, "The period has not ended, so it can get more rows."),
+  ];
+}
+
+/** @param {Line[]} lines */
+function byName(lines) {
+  return lines.sort((one, other) => one.name.localeCompare(other.name));
+}
+
+/**
+ * @param {string} subject
+ * @param {string} group
+ * @param {readonly (readonly [string, string])[]} amounts
+ * @param {Line[]} lines
+ */
+function totalsCard(subject, group, amounts, lines) {
+  const rows = lines.map(({ name, sums }) => {
     const cells = sums.map((sum) => h("td.number", {}, count(sum)));
     return h("tr", {}, h("td", {}, foreign(name)), cells);
   });
-  const title = `Totals per ${group.toLowerCase()}, in msat`;
-  return rows.length > 0 && card(title, null, table(title, [group, ...AMOUNTS.map(([, header]) => header)], rows));
+  const title = `${subject} per ${group.toLowerCase()}, in msat`;
+  return rows.length > 0 && card(title, null, table(title, [group, ...amounts.map(([, header]) => header)], rows));
 }

@@ -1,4 +1,4 @@
-//! Tests the ledger through `muxcli ledger export` and its RPC.
+//! Tests the ledger through `muxcli ledger` and its RPCs.
 
 use super::server::{HEIGHT, NOW_MS, Server, ServerOptions, front_node};
 use super::{assert_stderr, muxcli, succeeded, text};
@@ -20,6 +20,11 @@ const DAY_MS: u64 = 86_400_000;
 pub(super) async fn start() -> Server {
     let options = ServerOptions { front_nodes: 2, auto_settle: true, ..ServerOptions::default() };
     let server = Server::start_with(options).await;
+    set_budget(&server);
+    server
+}
+
+fn set_budget(server: &Server) {
     let max = Msat(1 << 40);
     let limits =
         BudgetLimits { payment_max_msat: max, day_max_msat: max, fee_base_msat: Msat(9), fee_ppm: 0 };
@@ -28,7 +33,6 @@ pub(super) async fn start() -> Server {
         name: "payouts".into(),
         limits,
     })));
-    server
 }
 
 /// Overpays an invoice of 1,000 msat with 600 msat and a fee of 7 msat at each front node. Only the first part ends.
@@ -165,12 +169,8 @@ async fn export_pages_form_a_snapshot_without_repeated_or_missing_rows() {
     assert_eq!(text(&output.stdout).lines().count(), 1 + 1_011);
 }
 
-#[tokio::test]
-async fn an_export_is_reported_as_incomplete_only_if_its_period_was_pruned() {
-    let server = start().await;
-    receive(&server, 1, "").await;
-    server.finish(2, 1, FinalOutcome::Settled);
-    send(&server, 1, false);
+/// Lets retention remove all finished invoices. The cluster's time is then in December 2023.
+fn prune(server: &Server) {
     server.run(Command::SetRetention { keep_finished_ms: Some(DAY_MS) });
     server.consensus.advance(30 * DAY_MS);
     for number in [1, 2] {
@@ -183,14 +183,77 @@ async fn an_export_is_reported_as_incomplete_only_if_its_period_was_pruned() {
         });
     }
     server.consensus.advance(1);
-    let output = muxcli(&server, &["ledger", "export", "--format", "jsonl"]).await;
-    assert_eq!(output.status.code(), Some(1));
-    assert_stderr(&output, "may be incomplete: the retention setting");
+}
+
+async fn statement(server: &Server, month: &str) -> Value {
+    let output = muxcli(server, &["ledger", "statement", "--json", "--from", month, "--to", month]).await;
+    serde_json::from_slice(&succeeded(output).stdout).unwrap()
+}
+
+#[tokio::test]
+async fn retention_removes_a_description_but_changes_no_amount_in_the_export_or_the_statement() {
+    let server = start().await;
+    receive(&server, 1, "for Alice").await;
+    server.finish(2, 1, FinalOutcome::Settled);
+    send(&server, 1, false);
+    let export = ["ledger", "export", "--format", "jsonl"];
+    let before = text(&succeeded(muxcli(&server, &export).await).stdout);
+    let preimage = "0000000000000001".repeat(4);
+    let last_columns =
+        format!(r#""payer_note":"","internal":"no","on_chain":"no","payee":"","preimage":"{preimage}"}}"#);
+    assert!(before.contains("for Alice") && before.trim_end().ends_with(&last_columns), "{before}");
+
+    prune(&server);
+    assert_eq!(text(&succeeded(muxcli(&server, &export).await).stdout), before.replace("for Alice", ""));
+    send(&server, 2, false);
+    let november = statement(&server, "2023-11").await;
+    let expected = json!({
+        "opening_msat": 0, "received_msat": 1_200, "hint_fee_msat": 14, "sent_msat": 2_000, "routing_fee_msat": 3,
+        "closing_msat": -789, "lost_msat": 0,
+    });
+    assert_eq!((&november["total"], &november["closed"]), (&expected, &json!(true)));
+    let december = statement(&server, "2023-12").await;
+    for (alias, opening_msat, closing_msat) in [("n1", 607, 607), ("n2", -1_396, -3_399)] {
+        let node =
+            december["front_nodes"].as_array().unwrap().iter().find(|node| node["front_node"] == alias);
+        let totals = node.map(|node| json!([node["opening_msat"], node["closing_msat"]]));
+        assert_eq!(totals, Some(json!([opening_msat, closing_msat])));
+    }
+    let table = succeeded(muxcli(&server, &["ledger", "statement", "--from", "2023-12"]).await);
+    let last_line =
+        text(&table.stdout).lines().last().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+    assert_eq!(last_line, "all - -789 0 0 2000 3 -2792 0");
+}
+
+#[tokio::test]
+async fn an_upgrade_keeps_the_export_and_reports_the_period_that_was_pruned_before_it() {
+    let server = Server::start_with(ServerOptions { is_new: true, ..ServerOptions::default() }).await;
+    server.run(Command::raise_feature_level_to(12));
+    [1, 2].into_iter().for_each(|number| server.connect_front_node(number));
+    set_budget(&server);
+    receive(&server, 1, "").await;
+    server.finish(2, 1, FinalOutcome::Settled);
+    send(&server, 1, false);
+    prune(&server);
+    let export = ["ledger", "export", "--format", "jsonl"];
+    let before = muxcli(&server, &export).await;
+    assert_stderr(&before, "may be incomplete: the retention setting");
     assert_eq!(
-        outline(&output.stdout),
+        outline(&before.stdout),
         json!([["gap", "", 0], ["received", "", 1_200], ["sent", "n2", -2_003]])
     );
+    assert_stderr(&muxcli(&server, &["ledger", "statement"]).await, "statements need feature level 13");
+
+    server.run(Command::raise_feature_level());
+    server.consensus.advance(1);
+    assert_eq!(text(&muxcli(&server, &export).await.stdout), text(&before.stdout));
+    let incomplete = muxcli(&server, &["ledger", "statement"]).await;
+    assert_eq!(incomplete.status.code(), Some(1));
+    assert_stderr(&incomplete, "may be incomplete: the retention setting");
     succeeded(muxcli(&server, &["ledger", "export", "--from", "2023-12"]).await);
+    let december = statement(&server, "2023-12").await;
+    assert_eq!(december["total"]["opening_msat"], -803);
+    assert!(december["notes"].to_string().contains("an earlier period has gaps"), "{december}");
 }
 
 #[tokio::test]

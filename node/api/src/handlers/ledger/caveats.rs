@@ -1,4 +1,4 @@
-//! Finds what the events of a period do not show.
+//! Finds what the rows of a period do not show.
 
 use crate::handlers::context::Context;
 use crate::handlers::restore_gaps::describe_gap;
@@ -9,6 +9,9 @@ use muxd_common::time::format_ms;
 use std::ops::Range;
 
 const DAY_MS: u64 = 86_400_000;
+
+pub(super) const PRUNED: &str = "the retention setting has removed records that may belong to this period, so \
+                                 incoming payments are missing or lack their details";
 
 #[derive(Default)]
 pub(super) struct Caveats {
@@ -28,12 +31,16 @@ impl Caveats {
                            `muxcli payment reconcile`";
                 caveats.gaps.push(gap.into());
             }
+            let pruned_until_ms = state.ledger().and_then(|ledger| ledger.pruned_until_ms(scope));
+            if pruned_until_ms.is_some_and(|until_ms| span.start <= until_ms) {
+                caveats.gaps.push(PRUNED.into());
+            }
             caveats.add_restores(state, scope, period);
             caveats.add_namesakes(state, scope);
             caveats.add_unfinished(state.scoped(scope), &span);
             if scope == Scope::Cluster && state.unexpected_settles().next().is_some() {
-                let note = "a front node has settled an HTLC that the cluster had failed, which has a row only if \
-                            its invoice was known: compare with `muxcli htlc list`";
+                let note = "a front node has settled an HTLC that the cluster had failed, and its row has an owner \
+                            only if its invoice was known: compare with `muxcli htlc list`";
                 caveats.notes.push(note.into());
             }
         });

@@ -1,4 +1,4 @@
-//! The position of an export. The client holds it, so that any replica can continue.
+//! The position of an export that reads events. The client holds it, so that any replica can continue.
 
 use crate::handlers::error::ApiError;
 use mux_raft::consensus::StateCell;
@@ -75,8 +75,7 @@ impl Cursor {
             || last_event > state.event_sequence()
             || last_payment > state.payment_sequence()
         {
-            let why = "the cursor is from before a restore or from another cluster: start the export again";
-            return Err(ApiError::OutOfRange(why.into()));
+            return Err(ApiError::OutOfRange(super::OUTDATED_CURSOR.into()));
         }
         Ok(Self {
             generation,

@@ -1,122 +1,109 @@
-//! One movement of money at one front node.
+//! The rows of an export, with the details that retention removes.
 
-use lightning_invoice::SignedRawBolt11Invoice;
-use mux_raft::machine::model::{Event, FinalState, Htlc, Invoice, Verdict};
-use mux_raft::machine::offers::OfferPayment;
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::ArchiveUnreadable;
+use mux_raft::machine::ledger::{LedgerRow, RowKind};
+use mux_raft::machine::model::Invoice;
 use mux_raft::machine::sending::OutgoingPayment;
-use mux_raft::types::{ApplicationId, NodePubkey, PaymentHash};
+use mux_raft::types::{LogTimeMs, PaymentHash};
+use muxd_common::input::foreign_invoice::ForeignInvoice;
+use muxd_replica::lnurl::Addresses;
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum EntryKind {
-    #[default]
-    Received,
-    Sent,
-    /// A part that did not arrive after the decision to settle.
-    Lost,
-    /// A part that the front node settled although the cluster had failed it.
-    Unexpected,
-    /// A reason why entries may be missing.
-    Gap,
-}
+/// A page ends at the first of these limits. They keep a call short, and its response below gRPC's default of 4 MiB.
+const ENTRIES_PER_PAGE: usize = 1_000;
+const DESCRIPTION_BYTES_PER_PAGE: usize = 256 << 10;
+pub(super) const RECORDS_PER_PAGE: usize = 16_384;
 
-impl EntryKind {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Received => "received",
-            Self::Sent => "sent",
-            Self::Lost => "lost",
-            Self::Unexpected => "unexpected",
-            Self::Gap => "gap",
-        }
-    }
-}
-
+/// What an invoice or an outgoing payment adds to its rows.
 #[derive(Clone, Default)]
-pub(super) struct Entry {
-    pub(super) kind: EntryKind,
+pub(super) struct Details {
     pub(super) description: String,
-    pub(super) time_ms: Option<u64>,
-    pub(super) owner: Option<ApplicationId>,
-    pub(super) node: Option<NodePubkey>,
-    pub(super) hash: Option<PaymentHash>,
-    /// The channel id and the HTLC's index in that channel.
-    pub(super) htlc: Option<(u64, u64)>,
-    pub(super) received_msat: u64,
-    pub(super) hint_fee_msat: u64,
-    pub(super) sent_msat: u64,
-    /// The parts of an outgoing payment that its payee failed.
-    pub(super) unsettled_msat: u64,
-    pub(super) routing_fee_msat: u64,
-    pub(super) lost_msat: u64,
-    pub(super) offer: Option<OfferPayment>,
+    pub(super) payer_note: String,
+    /// In hexadecimal, like the preimage.
+    pub(super) payee: String,
+    pub(super) preimage: String,
 }
 
-impl Entry {
-    pub(super) fn gap(description: String) -> Self {
-        Self { kind: EntryKind::Gap, description, ..Self::default() }
-    }
-
-    /// Returns an entry without amounts. `owner` applies if the invoice was pruned.
-    pub(super) fn of_event(event: &Event, invoice: Option<&Invoice>, owner: Option<ApplicationId>) -> Self {
-        Self {
-            description: invoice.map(|invoice| invoice.description.clone()).unwrap_or_default(),
-            time_ms: Some(event.time_ms),
-            owner: invoice.map_or(owner, Invoice::owner),
-            hash: Some(event.hash),
-            offer: invoice.and_then(Invoice::offer_payment),
-            ..Self::default()
+impl Details {
+    pub(super) fn of_invoice(invoice: &Invoice, addresses: &Addresses) -> Self {
+        let mut description = invoice.description.clone();
+        if description.is_empty() {
+            addresses.read(invoice).0.clone_into(&mut description);
         }
+        let payer_note = invoice.offer_payment().map(|paid| paid.note).unwrap_or_default();
+        Self { description, payer_note, ..Self::default() }
     }
 
-    /// Returns a copy with the front node and the amounts of a final HTLC.
-    pub(super) fn with_part(&self, htlc: &Htlc) -> Self {
-        let (key, amount_msat) = (htlc.key, htlc.outgoing_amount_msat.0);
-        let part = Self { node: Some(key.node), htlc: Some((key.chan_id, key.htlc_id)), ..self.clone() };
-        if !is_settled(htlc.final_state) {
-            return Self { kind: EntryKind::Lost, lost_msat: amount_msat, ..part };
-        }
-        let kind =
-            if htlc.verdict == Some(Verdict::Settle) { EntryKind::Received } else { EntryKind::Unexpected };
-        let hint_fee_msat = htlc.incoming_amount_msat.0.saturating_sub(amount_msat);
-        Self { kind, received_msat: amount_msat, hint_fee_msat, ..part }
-    }
-
-    /// Returns an entry if this sequence number is the successful end of a payment that the cluster paid for.
-    pub(super) fn of_payment(sequence: u64, payment: &OutgoingPayment) -> Option<Self> {
-        let end = payment.end.as_ref().filter(|end| end.sequence == sequence)?;
-        let success = payment.success().filter(|success| !success.is_foreign)?;
-        let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok();
-        let description =
-            invoice.and_then(|invoice| Some(invoice.raw_invoice().description()?.as_inner().0.clone()));
-        Some(Self {
-            kind: EntryKind::Sent,
-            description: description.unwrap_or_default(),
-            time_ms: Some(end.time_ms),
-            owner: payment.owner(),
-            node: payment.attempts.last().map(|attempt| attempt.request.node),
-            hash: Some(payment.hash),
-            sent_msat: payment.sent_msat().0,
-            unsettled_msat: payment.amount_msat.0.saturating_sub(payment.sent_msat().0),
-            routing_fee_msat: success.fee_msat.0,
-            ..Self::default()
-        })
-    }
-
-    /// Explains why a payment's row has less than the amount that LND's API shows.
-    pub(super) fn partial_note(&self) -> Option<String> {
-        let hash = self.hash.filter(|_| self.unsettled_msat > 0)?;
-        let (sent_msat, amount_msat) = (self.sent_msat, self.sent_msat.saturating_add(self.unsettled_msat));
-        Some(format!("the payee of payment {hash} settled only {sent_msat} of its {amount_msat} msat"))
-    }
-
-    /// Returns the change of the front node's channel balances.
-    pub(super) fn net_msat(&self) -> i64 {
-        0_i64
-            .saturating_add_unsigned(self.received_msat.saturating_add(self.hint_fee_msat))
-            .saturating_sub_unsigned(self.sent_msat.saturating_add(self.routing_fee_msat))
+    fn of_payment(payment: &OutgoingPayment) -> Self {
+        let preimage = payment.success().map(|success| hex::encode(success.preimage.0)).unwrap_or_default();
+        let Ok(invoice) = payment.order.payment_request.parse::<ForeignInvoice>() else {
+            return Self { preimage, ..Self::default() };
+        };
+        let description = invoice.description().map(|text| text.as_inner().0.clone()).unwrap_or_default();
+        // With blinded paths, the key that signed the invoice is not a node's.
+        let payee = if invoice.blinded_paths.is_empty() { invoice.payee.to_string() } else { String::new() };
+        Self { description, payee, preimage, ..Self::default() }
     }
 }
 
-pub(super) fn is_settled(state: FinalState) -> bool {
-    matches!(state, FinalState::Settled | FinalState::OperatorSettled)
+pub(super) struct Entry {
+    /// `None` for a gap, whose description says why entries may be missing.
+    pub(super) row: Option<LedgerRow>,
+    pub(super) details: Details,
+}
+
+/// The entries of one call.
+#[derive(Default)]
+pub(super) struct Page {
+    pub(super) entries: Vec<Entry>,
+    pub(super) notes: Vec<String>,
+    /// Empty after the last page.
+    pub(super) next_cursor: String,
+    pub(super) reached_ms: u64,
+    pub(super) is_closed: bool,
+    /// The size of the entries' descriptions.
+    bytes: usize,
+}
+
+impl Page {
+    pub(super) fn add(&mut self, row: LedgerRow, details: Details) {
+        if row.kind == RowKind::MissingParts {
+            return self.add_gap(format!("a restore did not recover all parts of payment {}", row.hash));
+        }
+        self.bytes += details.description.len();
+        self.entries.push(Entry { row: Some(row), details });
+    }
+
+    /// Adds a payment's row, and explains an amount that is lower than the one in LND's API.
+    pub(super) fn add_sent(&mut self, row: LedgerRow, payment: &OutgoingPayment) {
+        let (hash, sent_msat, amount_msat) = (row.hash, row.amount_msat.0, payment.amount_msat.0);
+        if sent_msat < amount_msat {
+            self.notes.push(format!(
+                "the payee of payment {hash} settled only {sent_msat} of its {amount_msat} msat"
+            ));
+        }
+        self.add(row, Details::of_payment(payment));
+    }
+
+    pub(super) fn add_gap(&mut self, description: String) {
+        self.entries.push(Entry { row: None, details: Details { description, ..Details::default() } });
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.entries.len() >= ENTRIES_PER_PAGE || self.bytes >= DESCRIPTION_BYTES_PER_PAGE
+    }
+}
+
+/// Returns an invoice that existed at this log time. A later one can have the hash of a pruned one. Unlike
+/// `find_invoice`, this also finds an invoice that its application has deleted.
+pub(super) fn invoice_at(
+    cell: &StateCell,
+    hash: &PaymentHash,
+    time_ms: LogTimeMs,
+) -> Result<Option<Invoice>, ArchiveUnreadable> {
+    let (mut found, tip) = cell.read(|state| (state.invoice(hash).cloned(), *state.archive_tip()));
+    if found.is_none() {
+        found = cell.archive().invoice(&tip, hash)?.map(|archived| archived.invoice);
+    }
+    Ok(found.filter(|invoice| invoice.created_at_ms <= time_ms))
 }

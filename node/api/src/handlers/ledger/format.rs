@@ -1,15 +1,18 @@
 //! Writes entries as CSV or JSON Lines, and sums them.
 
-use super::entry::{Entry, EntryKind};
+use super::entry::{Entry, Page};
 use crate::handlers::context::Context;
 use crate::handlers::spreadsheet::{as_text, as_time, csv_page};
 use crate::handlers::view::channel_id;
 use mux_proto::mux::v1::{ExportLedgerResponse, LedgerFormat, LedgerTotal};
+use mux_raft::machine::clock::Calendar;
+use mux_raft::machine::ledger::{LedgerRow, RowKind, Sums};
+use mux_raft::types::{ApplicationId, NodePubkey};
 use muxd_common::time::format_ms;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const COLUMNS: [&str; 17] = [
+const COLUMNS: [&str; 21] = [
     "description",
     "time_utc",
     "kind",
@@ -27,6 +30,10 @@ const COLUMNS: [&str; 17] = [
     "offer_id",
     "quantity",
     "payer_note",
+    "internal",
+    "on_chain",
+    "payee",
+    "preimage",
 ];
 
 enum Field<'a> {
@@ -57,75 +64,103 @@ impl Field<'_> {
     }
 }
 
-/// Returns a response with the text, totals and gaps of the entries.
+/// Returns the response for a page, with the text, totals and gaps of its entries.
 pub(super) fn write(
     context: &Context,
-    entries: &[Entry],
+    page: Page,
     format: LedgerFormat,
     is_first: bool,
 ) -> Result<ExportLedgerResponse, csv::Error> {
-    let (mut totals, mut gaps) = (BTreeMap::new(), Vec::new());
-    for entry in entries {
-        let total = totals.entry((entry.owner, entry.node)).or_insert_with(|| named_total(context, entry));
-        match entry.kind {
-            EntryKind::Gap => gaps.push(entry.description.clone()),
-            _ => count(total, entry),
+    let (mut totals, mut gaps, calendar) = (BTreeMap::new(), Vec::new(), context.calendar());
+    let pair_of = |entry: &Entry| entry.row.map_or((None, None), |row| (row.owner, row.node));
+    for entry in &page.entries {
+        let (owner, node) = pair_of(entry);
+        let total = totals.entry((owner, node)).or_insert_with(|| named_total(context, owner, node));
+        match &entry.row {
+            Some(row) => count(total, row.sums()),
+            None => gaps.push(entry.details.description.clone()),
         }
     }
-    let rows = entries.iter().map(|entry| fields(entry, &totals[&(entry.owner, entry.node)]));
+    let rows = page.entries.iter().map(|entry| fields(entry, &totals[&pair_of(entry)], &calendar));
     let text = match format {
         LedgerFormat::JsonLines => rows.map(json_line).collect::<String>(),
         LedgerFormat::Csv | LedgerFormat::Unspecified => {
             csv_page(is_first.then_some(COLUMNS), rows.map(|row| row.map(Field::into_csv)))?
         }
     };
-    let totals = totals.into_values().filter(|total| total.rows > 0).collect();
-    Ok(ExportLedgerResponse { text, totals, gaps, ..ExportLedgerResponse::default() })
+    Ok(ExportLedgerResponse {
+        text,
+        next_cursor: page.next_cursor,
+        totals: totals.into_values().filter(|total| total.rows > 0).collect(),
+        gaps,
+        notes: page.notes,
+        closed: page.is_closed,
+        reached_ms: page.reached_ms,
+    })
 }
 
-fn named_total(context: &Context, entry: &Entry) -> LedgerTotal {
+/// Returns a total that has only the names of an owner and a front node.
+pub(super) fn named_total(
+    context: &Context,
+    owner: Option<ApplicationId>,
+    node: Option<NodePubkey>,
+) -> LedgerTotal {
     let alias = context.read_cluster(|state| {
-        state.all_front_nodes().find(|front| Some(front.node) == entry.node).map(|front| front.alias.clone())
+        state.all_front_nodes().find(|front| Some(front.node) == node).map(|front| front.alias.clone())
     });
     LedgerTotal {
-        application: context.application_name(entry.owner),
+        application: context.application_name(owner),
         front_node: alias.unwrap_or_default(),
-        front_node_key: entry.node.map(|node| hex::encode(node.0)).unwrap_or_default(),
+        front_node_key: node.map(|node| hex::encode(node.0)).unwrap_or_default(),
         ..LedgerTotal::default()
     }
 }
 
-fn count(total: &mut LedgerTotal, entry: &Entry) {
+fn count(total: &mut LedgerTotal, sums: Sums) {
     total.rows += 1;
-    total.received_msat = total.received_msat.saturating_add(entry.received_msat);
-    total.hint_fee_msat = total.hint_fee_msat.saturating_add(entry.hint_fee_msat);
-    total.sent_msat = total.sent_msat.saturating_add(entry.sent_msat);
-    total.routing_fee_msat = total.routing_fee_msat.saturating_add(entry.routing_fee_msat);
-    total.lost_msat = total.lost_msat.saturating_add(entry.lost_msat);
-    total.net_msat = total.net_msat.saturating_add(entry.net_msat());
+    total.received_msat = total.received_msat.saturating_add(sums.received_msat);
+    total.hint_fee_msat = total.hint_fee_msat.saturating_add(sums.hint_fee_msat);
+    total.sent_msat = total.sent_msat.saturating_add(sums.sent_msat);
+    total.routing_fee_msat = total.routing_fee_msat.saturating_add(sums.routing_fee_msat);
+    total.lost_msat = total.lost_msat.saturating_add(sums.lost_msat);
+    total.net_msat = total.net_msat.saturating_add(sums.net_msat());
 }
 
-fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal) -> [Field<'a>; COLUMNS.len()] {
-    let htlc = entry.htlc.map(|(channel, index)| format!("{}/{index}", channel_id(channel)));
-    let offer = entry.offer.as_ref();
+fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal, calendar: &Calendar) -> [Field<'a>; COLUMNS.len()] {
+    let (row, details) = (entry.row.as_ref(), &entry.details);
+    let kind = match row.map(|row| row.kind) {
+        Some(RowKind::Received) => "received",
+        Some(RowKind::Sent) => "sent",
+        Some(RowKind::Lost) => "lost",
+        Some(RowKind::Unexpected) => "unexpected",
+        Some(RowKind::MissingParts) | None => "gap",
+    };
+    let (sums, offer) = (row.map(LedgerRow::sums).unwrap_or_default(), row.and_then(|row| row.offer));
+    let htlc =
+        row.and_then(|row| row.htlc).map(|(channel, index)| format!("{}/{index}", channel_id(channel)));
+    let mark = |is_set: bool| Field::Identifier(if is_set { "yes" } else { "no" }.into());
     [
-        Field::Text(&entry.description),
-        Field::Time(entry.time_ms),
-        Field::Identifier(entry.kind.name().into()),
+        Field::Text(&details.description),
+        Field::Time(row.map(|row| calendar.date(row.time_ms))),
+        Field::Identifier(kind.into()),
         Field::Text(&names.application),
         Field::Text(&names.front_node),
-        Field::Amount(entry.received_msat.into()),
-        Field::Amount(entry.hint_fee_msat.into()),
-        Field::Amount(entry.sent_msat.into()),
-        Field::Amount(entry.routing_fee_msat.into()),
-        Field::Amount(entry.lost_msat.into()),
-        Field::Amount(entry.net_msat().into()),
-        Field::Identifier(entry.hash.map(|hash| hash.to_string()).unwrap_or_default()),
+        Field::Amount(sums.received_msat.into()),
+        Field::Amount(sums.hint_fee_msat.into()),
+        Field::Amount(sums.sent_msat.into()),
+        Field::Amount(sums.routing_fee_msat.into()),
+        Field::Amount(sums.lost_msat.into()),
+        Field::Amount(sums.net_msat().into()),
+        Field::Identifier(row.map(|row| row.hash.to_string()).unwrap_or_default()),
         Field::Identifier(names.front_node_key.clone()),
         Field::Identifier(htlc.unwrap_or_default()),
-        Field::Identifier(offer.map(|paid| paid.offer.to_string()).unwrap_or_default()),
-        Field::Amount(offer.and_then(|paid| paid.quantity).unwrap_or(0).into()),
-        Field::Text(offer.map_or("", |paid| paid.note.as_str())),
+        Field::Identifier(offer.map(|(id, _)| id.to_string()).unwrap_or_default()),
+        Field::Amount(offer.and_then(|(_, quantity)| quantity).unwrap_or(0).into()),
+        Field::Text(&details.payer_note),
+        mark(row.is_some_and(|row| row.is_internal)),
+        mark(row.is_some_and(|row| row.is_on_chain)),
+        Field::Identifier(details.payee.clone()),
+        Field::Identifier(details.preimage.clone()),
     ]
 }
 
