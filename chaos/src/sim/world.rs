@@ -216,7 +216,7 @@ impl World {
             }
         }
         if self.env.is_fine() {
-            ledger_checks::check_ledger(&self.env, &self.checker);
+            ledger_checks::check_ledger(&self.env);
         }
         if self.env.is_fine() {
             self.env.report(day::pass(self.env.swarm.seed, &self.env.coverage));

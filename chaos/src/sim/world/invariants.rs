@@ -5,7 +5,7 @@ use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::{disk::LogEvent, panics, time::SimTime};
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::command::COMMAND_FORMAT;
-use mux_raft::machine::{Envelope, LogPosition, State};
+use mux_raft::machine::{LogPosition, State};
 use mux_raft::types::{LogIndex, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -76,14 +76,6 @@ impl InvariantChecker {
 
     pub(super) fn replay(&self, upto: LogPosition, coverage: &Coverage) -> Result<State, String> {
         self.logs.replay(upto, coverage)
-    }
-
-    pub(super) fn for_each_entry(
-        &self,
-        upto: LogPosition,
-        visit: impl FnMut(LogPosition, Option<&Envelope>) -> Result<(), String>,
-    ) -> Result<(), String> {
-        self.logs.for_each_entry(upto, visit)
     }
 
     pub(super) fn healed_in_ms(&self) -> Option<u64> {

@@ -1,18 +1,22 @@
 //! Checks that the ledger equals what moved in the front nodes' channels, and that retention changes none of its totals.
 //!
-//! Retention takes at least an hour, which is too long for whole replicas. The check therefore replays the Raft log into a
-//! `copy` of the cluster, lets months pass there, and exports the ledger through the real API.
+//! Retention takes at least an hour, which is too long for whole replicas. The check therefore makes a `copy` of one
+//! replica, lets months pass there, and exports the ledger through the real API.
 
 mod copy;
 
 use super::direct_payments::is_own;
 use super::environment::Environment;
-use super::invariants::InvariantChecker;
-use crate::sim::{coverage::Condition, lnd::FORWARD_CHANNEL};
+use super::front_nodes::FrontNodeConfig;
+use super::replica_host::RunningReplica;
+use crate::sim::coverage::Condition;
+use crate::sim::lnd::{FORWARD_CHANNEL, LndHost};
 use copy::ClusterCopy;
 use mux_proto::lndsim::v1::HtlcEntry;
 use mux_proto::mux::v1::ExportLedgerResponse;
 use mux_raft::machine::level;
+use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::types::BlockHeight;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,61 +33,97 @@ struct Row {
     net_msat: i64,
 }
 
-pub(super) fn check_ledger(env: &Environment, checker: &InvariantChecker) {
-    env.report(
-        find_problems(env, checker).unwrap_or_else(|why| vec![format!("cannot check the ledger: {why}")]),
-    );
+/// Checks the ledger after an ordinary run.
+pub(super) fn check_ledger(env: &Environment) {
+    let mut moved = incoming(&env.lnds, &[]);
+    add_outgoing(env, &mut moved);
+    let fronts = FrontNodeConfig::new(&env.swarm, &env.lnds);
+    env.report(compare(env.ahead(), &fronts, &moved, env.chain.height()));
 }
 
-fn find_problems(env: &Environment, checker: &InvariantChecker) -> Result<Vec<String>, String> {
-    let cluster = ClusterCopy::of(env, checker)?;
+/// Returns the violations. `replica` must have applied the end of every payment.
+pub(super) fn compare(
+    replica: Option<&RunningReplica>,
+    fronts: &FrontNodeConfig,
+    moved: &Movements,
+    height: BlockHeight,
+) -> Vec<String> {
+    let cluster = replica.ok_or_else(|| "no replica is running".to_owned());
+    let cluster = cluster.and_then(|replica| ClusterCopy::of(&replica.replica.cell(), fronts, height));
+    let problems = cluster.and_then(|mut cluster| find_problems(&mut cluster, moved));
+    let problems = problems.unwrap_or_else(|why| vec![format!("cannot check it: {why}")]);
+    problems.into_iter().map(|problem| format!("ledger: {problem}")).collect()
+}
+
+fn find_problems(cluster: &mut ClusterCopy<'_>, moved: &Movements) -> Result<Vec<String>, String> {
     let pages = cluster.export()?;
-    let mut booked = BTreeMap::new();
+    let mut problems = differences(moved, &booked(&pages)?);
+    // A disaster run has its own check that every gap has a cause.
+    if !cluster.is_restored() {
+        problems.extend(pages.iter().flat_map(|page| &page.gaps).map(|gap| format!("it has a gap: {gap}")));
+    }
+    if !problems.is_empty() {
+        return Ok(problems);
+    }
+    // Time alone can add a row, by canceling a hold invoice of which a lost cluster has settled a part.
+    cluster.pass_month()?;
+    let before = totals(&cluster.export()?);
+    cluster.prune_everything()?;
+    let pages = cluster.export()?;
+    let after = totals(&pages);
+    if before != after {
+        return Ok(vec![format!("retention changed the totals from {before:?} to {after:?}")]);
+    }
+    Ok(differences(moved, &booked(&pages)?).iter().map(|text| format!("after retention, {text}")).collect())
+}
+
+/// Sums the rows of each node and hash.
+fn booked(pages: &[ExportLedgerResponse]) -> Result<BTreeMap<Place, i64>, String> {
+    let mut sums = BTreeMap::new();
     for line in pages.iter().flat_map(|page| page.text.lines()) {
         let row: Row = serde_json::from_str(line).map_err(|error| format!("{error}: {line}"))?;
-        *booked.entry((row.front_node_key, row.payment_hash)).or_insert(0_i64) += row.net_msat;
+        *sums.entry((row.front_node_key, row.payment_hash)).or_insert(0_i64) += row.net_msat;
     }
-    let mut problems = differences(&movements(env)?, &booked);
-    problems
-        .extend(pages.iter().flat_map(|page| &page.gaps).map(|gap| format!("the ledger has a gap: {gap}")));
-
-    cluster.prune_everything(env.chain.height())?;
-    let (before, after) = (totals(&pages), totals(&cluster.export()?));
-    if before != after {
-        problems.push(format!("retention changed the ledger's totals from {before:?} to {after:?}"));
-    }
-    Ok(problems)
+    Ok(sums)
 }
 
-/// Sums the HTLCs that the nodes have collected for the cluster, and those that they have paid.
-fn movements(env: &Environment) -> Result<Movements, String> {
+fn add(moved: &mut Movements, lnd: &LndHost, hash: &[u8], (lowest, highest): (i64, i64)) {
+    let sum = moved.entry((hex::encode(lnd.node().0), hex::encode(hash))).or_default();
+    *sum = (sum.0 + lowest, sum.1 + highest);
+}
+
+/// Sums the HTLCs that the nodes have collected for the cluster. The ledger may lack those of a node with a gap.
+pub(super) fn incoming(lnds: &[LndHost], gaps: &[RestoreGap]) -> Movements {
+    let mut moved = Movements::new();
+    for lnd in lnds {
+        let has_gap = gaps.iter().any(|gap| gap.node.is_none_or(|node| node == lnd.node()));
+        for htlc in lnd.running().map(|node| node.ledger().htlcs).unwrap_or_default() {
+            if htlc.node_paid && !is_own(&htlc) && htlc.outgoing_requested_chan_id != FORWARD_CHANNEL {
+                let msat = htlc.incoming_amount_msat.cast_signed();
+                let lowest = if has_gap || is_claimed_unasked(&htlc) { 0 } else { msat };
+                add(&mut moved, lnd, &htlc.payment_hash, (lowest, msat));
+            }
+        }
+    }
+    moved
+}
+
+/// Subtracts the settled HTLCs that the nodes have sent, and their fees.
+fn add_outgoing(env: &Environment, moved: &mut Movements) {
     let withdrawals = env.sending.as_ref().map(|sending| sending.history().withdrawals).unwrap_or_default();
     let requested: BTreeMap<_, _> =
         withdrawals.iter().map(|(hash, one)| (&hash.0[..], one.amount_msat)).collect();
     // Below this level, a partly settled payment counts with its whole amount.
     let may_count_whole = env.swarm.first_level() < level::SENT_AMOUNTS;
-    let mut moved = Movements::new();
     for lnd in &env.lnds {
-        let node = lnd.running().ok_or_else(|| format!("{} is not running", lnd.alias()))?;
-        let mut add = |hash: &[u8], lowest: i64, highest: i64| {
-            let sum = moved.entry((hex::encode(lnd.node().0), hex::encode(hash))).or_default();
-            *sum = (sum.0 + lowest, sum.1 + highest);
-        };
-        for htlc in node.ledger().htlcs {
-            if htlc.node_paid && !is_own(&htlc) && htlc.outgoing_requested_chan_id != FORWARD_CHANNEL {
-                let msat = htlc.incoming_amount_msat.cast_signed();
-                add(&htlc.payment_hash, if is_claimed_unasked(&htlc) { 0 } else { msat }, msat);
-            }
-        }
-        for payout in node.payouts().payouts {
+        for payout in lnd.running().map(|node| node.payouts().payouts).unwrap_or_default() {
             let whole_msat = requested.get(&payout.payment_hash[..]).copied().unwrap_or(payout.amount_msat);
             env.coverage.met_if(Condition::SendPartlySettled, payout.amount_msat < whole_msat);
             let most_msat = if may_count_whole { whole_msat } else { payout.amount_msat };
             let net = |msat: u64| -(msat + payout.fee_msat).cast_signed();
-            add(&payout.payment_hash, net(most_msat), net(payout.amount_msat));
+            add(moved, lnd, &payout.payment_hash, (net(most_msat), net(payout.amount_msat)));
         }
     }
-    Ok(moved)
 }
 
 /// Returns whether a node claimed an HTLC into its wallet with a preimage from another HTLC. The cluster may not know it.
@@ -98,9 +138,7 @@ fn differences(moved: &Movements, booked: &BTreeMap<Place, i64>) -> Vec<String> 
         let (lowest, highest) = moved.get(place).copied().unwrap_or_default();
         let (net_msat, (node, hash)) = (booked.get(place).copied().unwrap_or(0), place);
         (!(lowest..=highest).contains(&net_msat)).then(|| {
-            format!(
-                "the ledger has {net_msat} msat for {hash} at {node}, but its channels moved {highest} msat"
-            )
+            format!("it has {net_msat} msat for {hash} at {node}, but the channels moved {highest} msat")
         })
     });
     differing.collect()

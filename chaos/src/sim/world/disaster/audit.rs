@@ -3,6 +3,8 @@
 use super::Disaster;
 use crate::check::disaster::FinalRecords;
 use crate::sim::coverage::Condition;
+use crate::sim::world::ledger_checks;
+use crate::sim::world::replica_host::ReplicaHost;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
@@ -49,9 +51,17 @@ impl Disaster {
             self.run_for(STEP)?;
             let violations = self.shop.history().check(&records);
             if violations.is_empty() || self.now >= deadline {
-                return Ok([violations, self.shop.check_blinded(&records.books)].concat());
+                let violations = [violations, self.shop.check_blinded(&records.books)].concat();
+                return Ok(if violations.is_empty() { self.check_ledger(&records) } else { violations });
             }
         }
+    }
+
+    fn check_ledger(&self, records: &FinalRecords) -> Vec<String> {
+        let members = self.hosts[..self.members].iter().filter_map(ReplicaHost::replica);
+        let ahead = members.max_by_key(|one| one.applied_index());
+        let moved = ledger_checks::incoming(&self.lnds, &records.gaps);
+        ledger_checks::compare(ahead, &self.fronts, &moved, self.chain.height())
     }
 
     /// Runs until no payment is in flight, or until the checks can report those that are stuck.

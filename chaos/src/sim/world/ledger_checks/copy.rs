@@ -1,15 +1,14 @@
-//! A copy of the simulated cluster's state and archive, with the real API and without Raft or links.
+//! A copy of a simulated replica's state and archive, with the real API and without Raft or links.
 
-use crate::sim::world::environment::Environment;
 use crate::sim::world::front_nodes::FrontNodeConfig;
-use crate::sim::world::invariants::InvariantChecker;
 use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
 use mux_proto::mux::v1::{ExportLedgerRequest, ExportLedgerResponse, LedgerFormat};
 use mux_raft::blocking::BlockingRunner;
-use mux_raft::consensus::Consensus;
+use mux_raft::consensus::{Consensus, StateCell};
 use mux_raft::local::LocalConsensus;
+use mux_raft::machine::archive::NewRecord;
 use mux_raft::machine::command::{COMMAND_FORMAT, ChainTip};
-use mux_raft::machine::{Command, Envelope, LogPosition, Reply, RequestId, State};
+use mux_raft::machine::{ArchiveUnreadable, Command, Envelope, LogPosition, Reply, RequestId, State};
 use mux_raft::types::{BlockHeight, LogTimeMs};
 use muxd::NodeWiring;
 use muxd::api::Context;
@@ -28,19 +27,38 @@ const MONTH_BLOCKS: BlockHeight = 30 * 144;
 /// More ticks than the records of any run need to expire and to be pruned.
 const TICKS_MAX: usize = 10_000;
 
-pub(super) struct ClusterCopy {
+pub(super) struct ClusterCopy<'a> {
     consensus: Arc<LocalConsensus>,
-    fronts: FrontNodeConfig,
+    fronts: &'a FrontNodeConfig,
+    height: BlockHeight,
 }
 
-impl ClusterCopy {
-    /// Replays the entries that the most advanced replica has applied.
-    pub(super) fn of(env: &Environment, checker: &InvariantChecker) -> Result<Self, String> {
-        let upto = env.ahead().ok_or("no replica is running")?.read(State::applied);
-        let fronts = FrontNodeConfig::new(&env.swarm, &env.lnds);
-        let this = Self { consensus: Arc::new(LocalConsensus::new(1, 0)), fronts };
-        checker.for_each_entry(upto, |at, entry| this.apply(at, entry).map(drop))?;
-        Ok(this)
+fn copy_cell(from: &StateCell, to: &StateCell) -> Result<(), ArchiveUnreadable> {
+    let state = from.read(State::clone);
+    let tip = *state.archive_tip();
+    to.write(|own| *own = state);
+    to.archive().start_at(tip.first, tip.first_hash)?;
+    for number in tip.first..tip.next {
+        let (record, hash_after) = from.archive().record(number)?;
+        let bytes = from.archive().chunk(number, number + 1, 0)?.concat();
+        to.archive().append(vec![NewRecord { number, bytes, hash_after, record }])?;
+    }
+    Ok(())
+}
+
+impl<'a> ClusterCopy<'a> {
+    pub(super) fn of(
+        cell: &StateCell,
+        fronts: &'a FrontNodeConfig,
+        height: BlockHeight,
+    ) -> Result<Self, String> {
+        let consensus = Arc::new(LocalConsensus::new(1, 0));
+        copy_cell(cell, consensus.state()).map_err(|error| error.to_string())?;
+        Ok(Self { consensus, fronts, height })
+    }
+
+    pub(super) fn is_restored(&self) -> bool {
+        self.read(|state| state.restored().is_some())
     }
 
     /// Returns all pages of the whole ledger, in JSON Lines.
@@ -71,21 +89,27 @@ impl ClusterCopy {
         }
     }
 
-    /// Turns retention on, and lets two months pass, so that it also meets the records that it has appended again.
-    pub(super) fn prune_everything(&self, height: BlockHeight) -> Result<(), String> {
-        let end = self.read(|state| state.archive_tip().next);
+    /// Lets a month pass at the newest feature level, and ticks until no work is left.
+    pub(super) fn pass_month(&mut self) -> Result<(), String> {
         self.run(0, Command::raise_feature_level())?;
-        self.run(0, Command::SetRetention { keep_finished_ms: Some(KEEP_FINISHED_MS) })?;
-        for month in 1..=2 {
-            self.run(MONTH_MS, Command::Tick)?;
-            self.report_height(height + month * MONTH_BLOCKS)?;
-            for _ in 0..TICKS_MAX {
-                self.run(0, Command::Tick)?;
-                if !self.read(State::has_backlog) {
-                    break;
-                }
+        self.run(MONTH_MS, Command::Tick)?;
+        self.height += MONTH_BLOCKS;
+        self.report_height(self.height)?;
+        for _ in 0..TICKS_MAX {
+            self.run(0, Command::Tick)?;
+            if !self.read(State::has_backlog) {
+                break;
             }
         }
+        Ok(())
+    }
+
+    /// Turns retention on, and lets two months pass, so that it also meets the records that it has appended again.
+    pub(super) fn prune_everything(&mut self) -> Result<(), String> {
+        let end = self.read(|state| state.archive_tip().next);
+        self.run(0, Command::SetRetention { keep_finished_ms: Some(KEEP_FINISHED_MS) })?;
+        self.pass_month()?;
+        self.pass_month()?;
         let first = self.read(|state| state.archive_tip().first);
         if first < end { Err(format!("retention stopped at record {first} of {end}")) } else { Ok(()) }
     }
@@ -108,13 +132,9 @@ impl ClusterCopy {
     fn run(&self, after_ms: LogTimeMs, command: Command) -> Result<Option<Reply>, String> {
         let (last, time_ms) = self.read(|state| (state.applied(), state.time_ms() + after_ms));
         let envelope = Envelope { format: COMMAND_FORMAT, time_ms, request_id: None, command };
-        self.apply(LogPosition { index: last.index + 1, ..last }, Some(&envelope))
-    }
-
-    fn apply(&self, at: LogPosition, entry: Option<&Envelope>) -> Result<Option<Reply>, String> {
-        let cell = self.consensus.state();
+        let (at, cell) = (LogPosition { index: last.index + 1, ..last }, self.consensus.state());
         let archive = cell.archive();
-        let applied = cell.write(|state| state.apply(at, entry, archive.as_ref()));
+        let applied = cell.write(|state| state.apply(at, Some(&envelope), archive.as_ref()));
         let applied = applied.map_err(|error| error.to_string())?;
         archive.append(applied.archived).map_err(|error| error.to_string())?;
         Ok(applied.reply)

@@ -8,7 +8,7 @@ use super::{LogChecker, describe};
 use crate::sim::coverage::Coverage;
 use incomplete_sets::IncompleteSetChecker;
 use mux_raft::archive::{Archive as _, MemoryArchive};
-use mux_raft::machine::{Envelope, LogPosition, State};
+use mux_raft::machine::{LogPosition, State};
 use mux_raft::store::InspectedEntry;
 use numbers::SequenceNumbers;
 
@@ -23,33 +23,21 @@ impl LogChecker {
         let (mut state, archive, mut numbers) =
             (State::default(), MemoryArchive::default(), SequenceNumbers::default());
         let mut sets = IncompleteSetChecker::default();
-        self.for_each_entry(upto, |at, entry| {
-            let wrong = |why: &dyn std::fmt::Display| format!("cannot replay {}: {why}", describe(at));
-            let applied = state.apply(at, entry, &archive).map_err(|error| wrong(&error))?;
-            archive.append(applied.archived).map_err(|error| wrong(&error))?;
-            for event in &applied.changes {
-                numbers.check_entry(&state, &archive, event).map_err(|error| wrong(&error))?;
-            }
-            sets.check_entry(&state, entry.map(|envelope| &envelope.command), &applied.changes, coverage)
-                .map_err(|why| format!("{}: {why}", describe(at)))
-        })?;
-        Ok(state)
-    }
-
-    /// Visits the entries from the first one up to this one, until one is refused.
-    pub(in crate::sim::world) fn for_each_entry(
-        &self,
-        upto: LogPosition,
-        mut visit: impl FnMut(LogPosition, Option<&Envelope>) -> Result<(), String>,
-    ) -> Result<(), String> {
         for at in self.leading_to(upto)? {
             let wrong = |why: &dyn std::fmt::Display| format!("cannot replay {}: {why}", describe(at));
             let (bytes, _) =
                 self.entries.get(&(at.index, at.term)).ok_or_else(|| wrong(&"the entry is in no log"))?;
             let command = InspectedEntry::command(bytes).map_err(|error| wrong(&error))?;
-            visit(at, command.as_deref())?;
+            let applied = state.apply(at, command.as_deref(), &archive).map_err(|error| wrong(&error))?;
+            archive.append(applied.archived).map_err(|error| wrong(&error))?;
+            for event in &applied.changes {
+                numbers.check_entry(&state, &archive, event).map_err(|error| wrong(&error))?;
+            }
+            let command = command.as_ref().map(|envelope| &envelope.command);
+            sets.check_entry(&state, command, &applied.changes, coverage)
+                .map_err(|why| format!("{}: {why}", describe(at)))?;
         }
-        Ok(())
+        Ok(state)
     }
 
     /// Returns the positions from the first entry up to this one, by following each entry's predecessor term.
