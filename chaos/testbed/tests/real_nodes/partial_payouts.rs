@@ -17,9 +17,9 @@ scenario!(lnd: a_payout_is_booked_with_the_parts_that_its_payee_settled);
 async fn a_payout_is_booked_with_the_parts_that_its_payee_settled(backend: Backend) {
     let proxied =
         PayingSetup { cap_sat: Some((300_000, 1_000_000)), is_bob_proxied: true, ..PayingSetup::default() };
-    let setup = Box::pin(Payouts::start_with(backend, proxied)).await;
+    let mut setup = Box::pin(Payouts::start_with(backend, proxied)).await;
+    setup.network.cluster.wait_newest_level(TIMEOUT).await.unwrap();
     let network = &setup.network;
-    network.cluster.wait_newest_level(TIMEOUT).await.unwrap();
     let before_msat = setup.balance_msat().await;
 
     network.step("the payee settles the second part of one payout late, and fails that of another");

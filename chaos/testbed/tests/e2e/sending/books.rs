@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partly_settled_payment_is_booked_with_its_settled_part_and_checked_against_its_node() {
     let mut world = SendingCluster::start(|options| options.lnd_proxies = true).await;
-    world.cluster.wait_newest_level(SOON).await.unwrap();
+    world.world.cluster.wait_newest_level(SOON).await.unwrap();
     let behavior = PayeeBehavior { hold_ms: 50, ..RouteResult::SettleOnePart.into() };
     let invoice = ForeignInvoice { behavior, ..ForeignInvoice::fresh(AMOUNT_MSAT) };
     let paid = send(world.spender(0), &invoice).await.unwrap();
