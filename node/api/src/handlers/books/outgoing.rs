@@ -34,6 +34,8 @@ pub(super) struct OutgoingComparison {
     unconfirmed: Vec<(NodePubkey, OutgoingPayment)>,
     /// Why the payments of a node, or of any node, were not compared.
     gaps: BTreeMap<Option<NodePubkey>, String>,
+    /// How many payments each node has no record of, with one of their hashes. LND's users may delete records.
+    unrecorded: BTreeMap<NodePubkey, (u64, PaymentHash)>,
     /// At most one more than a report lists.
     differences: Vec<(NodePubkey, BooksDifference)>,
     totals: OutgoingBooks,
@@ -41,8 +43,17 @@ pub(super) struct OutgoingComparison {
 
 impl OutgoingComparison {
     pub(super) fn new(period: Range<LogTimeMs>) -> Self {
-        let (confirmed, unconfirmed, gaps, differences, totals) = Default::default();
-        Self { period, confirmed, next_sequence: u64::MAX, unconfirmed, gaps, differences, totals }
+        let (confirmed, unconfirmed, gaps, unrecorded, differences, totals) = Default::default();
+        Self {
+            period,
+            confirmed,
+            next_sequence: u64::MAX,
+            unconfirmed,
+            gaps,
+            unrecorded,
+            differences,
+            totals,
+        }
     }
 
     /// Returns the log time before which no payment of the period was created.
@@ -128,13 +139,14 @@ impl OutgoingComparison {
         payment: &OutgoingPayment,
         record: Option<&Payment>,
     ) {
-        let (kind, detail) = match record.map(|record| mismatch(payment, record)) {
-            None => ("missing_record", "the front node has no record of the payment".into()),
-            Some(Some(detail)) => ("outgoing_mismatch", detail),
-            Some(None) => return,
+        let Some(record) = record else {
+            self.unrecorded.entry(node).or_insert((0, payment.hash)).0 += 1;
+            return;
         };
-        let row = (changed_at_ms(payment), payment.sent_msat().0);
-        self.add_difference(kind, (node, payment.hash), row, detail);
+        if let Some(detail) = mismatch(payment, record) {
+            let row = (changed_at_ms(payment), payment.sent_msat().0);
+            self.add_difference("outgoing_mismatch", (node, payment.hash), row, detail);
+        }
     }
 
     fn add_difference(
@@ -167,6 +179,12 @@ impl OutgoingComparison {
         }
         report.has_more_differences |= report.differences.len() > LISTED_MAX;
         report.differences.truncate(LISTED_MAX);
+        for (node, (count, hash)) in std::mem::take(&mut self.unrecorded) {
+            self.add_gap(
+                Some(node),
+                &format!("the front node has no record of {count} of them, such as {hash}"),
+            );
+        }
         report.gaps.extend(self.gaps.iter().map(|(node, cause)| ReceiptGap {
             front_node: node.map(|node| bytes(&node.0)).unwrap_or_default(),
             alias: node.map(|node| alias(&node)).unwrap_or_default(),

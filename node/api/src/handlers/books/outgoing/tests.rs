@@ -133,7 +133,6 @@ fn a_record_that_differs_from_the_ledger_is_reported_once() {
     let whole = record(1, 1_000);
     let failed = Payment { status: PaymentStatus::Failed.into(), ..whole.clone() };
     for (records, kind, detail) in [
-        (vec![], "missing_record", "has no record"),
         (
             vec![record(1, 400)],
             "outgoing_mismatch",
@@ -150,6 +149,18 @@ fn a_record_that_differs_from_the_ledger_is_reported_once() {
             "{kind}: {report:?}"
         );
     }
+}
+
+#[test]
+fn deleted_records_are_one_gap_and_hide_no_difference() {
+    let books = Books::new();
+    (1..=3).for_each(|id| books.pay(id, 1_000));
+    let (report, _) = books.check(&[record(2, 400)]);
+    assert!(
+        matches!(&report.gaps[..], [only] if only.cause.contains("no record of 2 of them")),
+        "{report:?}"
+    );
+    assert!(matches!(&report.differences[..], [only] if only.kind == "outgoing_mismatch"), "{report:?}");
 }
 
 #[test]
