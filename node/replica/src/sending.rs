@@ -53,7 +53,7 @@ use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::sending::{AttemptTag, OutgoingPayment, SendingCommand};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State, level};
-use mux_raft::types::{PaymentHash, Scope};
+use mux_raft::types::{Msat, PaymentHash, Scope};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -178,6 +178,16 @@ impl Sender {
     /// Commits a command, and proposes it again until the deadline if its outcome is unknown.
     pub async fn commit(&self, command: SendingCommand, deadline: Instant) -> Result<(), SendError> {
         self.propose(Command::Sending(Box::new(command)), deadline).await
+    }
+
+    /// Commits the end of an attempt in which the payee received `sent_msat`, like [`Self::commit`].
+    pub async fn commit_end(
+        &self,
+        end: SendingCommand,
+        sent_msat: Option<Msat>,
+        deadline: Instant,
+    ) -> Result<(), SendError> {
+        self.propose(self.read(|state| state.attempt_end(end, sent_msat)), deadline).await
     }
 
     async fn propose(&self, command: Command, deadline: Instant) -> Result<(), SendError> {

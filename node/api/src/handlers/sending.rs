@@ -15,6 +15,7 @@ use super::audit_detail::AuditDetail as _;
 use super::context::Context;
 use futures::stream::BoxStream;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeService;
+use mux_proto::mux::v1::resolve_payment_request::Outcome as Requested;
 use mux_proto::mux::v1::sending_service_server::SendingService;
 use mux_proto::mux::v1::*;
 use muxd_replica::audit;
@@ -76,7 +77,8 @@ impl SendingService for SendingApi {
 
     async fn resolve_payment(&self, request: Request<ResolvePaymentRequest>) -> RpcResult<OutgoingPayment> {
         audit::describe(&request, |resolve| {
-            let is_paid = matches!(resolve.outcome, Some(resolve_payment_request::Outcome::Preimage(_)));
+            let is_paid =
+                matches!(resolve.outcome, Some(Requested::Preimage(_) | Requested::PartlySettled(_)));
             format!(
                 "payment {}: {}",
                 hex::encode(&resolve.hash),

@@ -248,8 +248,7 @@ impl Sender {
         if let RecordStatus::Succeeded(success) = status {
             let end =
                 SendingCommand::EndAttempt { hash, tag, outcome: Outcome::Succeeded(success), next: None };
-            let end = self.read(|state| state.attempt_end(end, sent_msat));
-            self.propose(end, Instant::now() + CALL_TIMEOUT).await?;
+            self.commit_end(end, sent_msat, Instant::now() + CALL_TIMEOUT).await?;
         }
         Ok(true)
     }

@@ -132,7 +132,7 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn attempt_end(&self, end: SendingCommand, sent_msat: Option<Msat>) -> Command {
-        let is_whole = matches!(&end, SendingCommand::EndAttempt { hash, .. }
+        let is_whole = matches!(&end, SendingCommand::EndAttempt { hash, .. } | SendingCommand::Resolve { hash, .. }
             if self.payment_in_flight(hash).map(|payment| payment.amount_msat) == sent_msat);
         let sent_msat = sent_msat.filter(|_| !is_whole && self.feature_level() >= level::SENT_AMOUNTS);
         let extension = CommandExtension { sent_msat, ..CommandExtension::default() };

@@ -34,3 +34,26 @@ async fn a_partly_settled_payment_is_booked_with_its_settled_part_and_checked_ag
     let check = world.try_cli(2, &["books", "check"]).await;
     assert!(check.code == Some(3) && check.out.contains("outgoing payments were not compared"), "{check:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_payment_that_is_resolved_with_a_settled_amount_counts_with_that_amount() {
+    let mut world = SendingCluster::start(|_| {}).await;
+    world.world.cluster.wait_newest_level(SOON).await.unwrap();
+    world.set_paying(SetPayingRequest { hold_htlcs: Some(true), ..Default::default() }).await;
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    let mut updates = begin(world.spender(0), &invoice).await.unwrap();
+    assert_eq!(updates.message().await.unwrap().unwrap().status(), PaymentStatus::InFlight);
+
+    let admin = world.cluster.budget_admin_macaroon().unwrap();
+    let (hash, preimage) = (invoice.hash().to_string(), hex::encode(invoice.preimage().0));
+    let resolve =
+        ["--macaroon", admin.to_str().unwrap(), "payment", "resolve", &hash, "--preimage", &preimage];
+    for (settled, is_done) in
+        [("251sat", false), ("0sat", false), ("100sat", true), ("100sat", true), ("99sat", false)]
+    {
+        let output = world.try_cli(0, &[&resolve[..], &["--settled", settled]].concat()).await;
+        assert_eq!(output.done(), is_done, "{settled}: {output:?}");
+    }
+    let status = world.spender(0).sending.get_sending_status(GetSendingStatusRequest {}).await.unwrap();
+    assert_eq!((status.get_ref().sent_msat, status.get_ref().budgets[0].spent_msat), (100_000, 100_000));
+}

@@ -96,27 +96,24 @@ pub(super) async fn resolve(
 ) -> Result<v1::OutgoingPayment, ApiError> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
-    let outcome = match request.outcome {
-        Some(Requested::Preimage(preimage)) => {
-            let preimage = preimage.as_ref().try_into();
-            let preimage =
-                Preimage(preimage.map_err(|_| ApiError::Invalid("the preimage must have 32 bytes".into()))?);
-            Outcome::Succeeded(Success {
-                preimage,
-                fee_msat: Msat(request.fee_msat),
-                htlcs: Vec::new(),
-                is_foreign: false,
-            })
+    let (outcome, sent_msat) = match request.outcome {
+        Some(Requested::Preimage(preimage)) => (success(&preimage, request.fee_msat)?, None),
+        Some(Requested::PartlySettled(part)) => {
+            (success(&part.preimage, request.fee_msat)?, Some(Msat(part.sent_msat)))
         }
-        Some(Requested::Failed(true)) => {
-            Outcome::Failed(failure(FailureReason::Resolved, "an operator resolved the payment as failed"))
-        }
+        Some(Requested::Failed(true)) => (
+            Outcome::Failed(failure(FailureReason::Resolved, "an operator resolved the payment as failed")),
+            None,
+        ),
         Some(Requested::Failed(false)) | None => {
             return Err(ApiError::Invalid("set preimage or failed".into()));
         }
     };
     let is_failure = matches!(outcome, Outcome::Failed(_));
     let payment = history::find(context, &request.hash).await?;
+    if let Some(sent_msat) = sent_msat {
+        check_sent_amount(context, sent_msat, payment.amount_msat)?;
+    }
     if let Some(attempt) = payment.open_attempt() {
         if is_failure && !context.sender.doubts().contains_key(&payment.hash) {
             return Err(ApiError::Precondition(
@@ -126,15 +123,40 @@ pub(super) async fn resolve(
             ));
         }
         let command = SendingCommand::Resolve { hash: payment.hash, tag: attempt.request.tag, outcome };
-        context.sender.commit(command, deadline).await?;
+        context.sender.commit_end(command, sent_msat, deadline).await?;
     }
     let payment = history::find(context, &request.hash).await?;
-    if payment.end.is_none() || payment.has_failed() != is_failure {
+    let has_other_amount = sent_msat.is_some_and(|msat| msat != payment.sent_msat());
+    if payment.end.is_none() || payment.has_failed() != is_failure || has_other_amount {
         return Err(ApiError::Precondition(
             "the payment has another outcome or a new attempt: look at it again".into(),
         ));
     }
     Ok(view::payment(context, &payment, &Default::default()))
+}
+
+fn success(preimage: &[u8], fee_msat: u64) -> Result<Outcome, ApiError> {
+    let preimage =
+        preimage.try_into().map_err(|_| ApiError::Invalid("the preimage must have 32 bytes".into()))?;
+    let (preimage, fee_msat) = (Preimage(preimage), Msat(fee_msat));
+    Ok(Outcome::Succeeded(Success { preimage, fee_msat, htlcs: Vec::new(), is_foreign: false }))
+}
+
+fn check_sent_amount(
+    context: &Context,
+    Msat(sent_msat): Msat,
+    Msat(amount_msat): Msat,
+) -> Result<(), ApiError> {
+    if !(1..=amount_msat).contains(&sent_msat) {
+        return Err(ApiError::Invalid(format!("the settled amount must be from 1 to {amount_msat} msat")));
+    }
+    if context.read_cluster(State::feature_level) < level::SENT_AMOUNTS {
+        let version = level::version_of(level::SENT_AMOUNTS);
+        return Err(ApiError::Precondition(format!(
+            "to record a settled amount, upgrade every replica to {version} or later"
+        )));
+    }
+    Ok(())
 }
 
 pub(in crate::handlers) async fn reconcile(

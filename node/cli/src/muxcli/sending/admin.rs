@@ -10,7 +10,7 @@ use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, render};
 use mux_proto::mux::v1::resolve_payment_request::Outcome;
 use mux_proto::mux::v1::{
-    PayingNode, ReconcileNamedPayersRequest, ReconcilePaymentsRequest, ResolvePaymentRequest,
+    PartlySettled, PayingNode, ReconcileNamedPayersRequest, ReconcilePaymentsRequest, ResolvePaymentRequest,
     SetExclusiveRequest,
 };
 use serde_json::json as value;
@@ -44,7 +44,12 @@ pub(super) async fn resolve(
                 args.hash
             )));
         }
-        Outcome::Preimage(preimage.0.to_vec().into())
+        let preimage = preimage.0.to_vec().into();
+        // An older replica refuses this outcome. It would ignore a separate field, and record the whole amount.
+        match args.settled {
+            Some(settled) => Outcome::PartlySettled(PartlySettled { preimage, sent_msat: settled.0 }),
+            None => Outcome::Preimage(preimage),
+        }
     } else {
         if !args.yes {
             let details = format!(

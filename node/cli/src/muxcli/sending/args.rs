@@ -129,6 +129,9 @@ pub struct ResolveArgs {
     /// Routing fee of the payment that succeeded, with a unit. Default: 0sat.
     #[arg(long, conflicts_with = "failed", value_name = "AMOUNT", value_parser = parse_amount)]
     pub fee: Option<Msat>,
+    /// What the payee received if it failed some parts, with a unit. Default: the payment's amount.
+    #[arg(long, conflicts_with = "failed", value_name = "AMOUNT", value_parser = parse_amount)]
+    pub settled: Option<Msat>,
     /// Record the payment as failed. The application then refunds it, so be sure that it can no longer succeed.
     #[arg(long, group = "outcome")]
     pub failed: bool,
