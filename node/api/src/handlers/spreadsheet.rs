@@ -9,9 +9,9 @@ const BYTE_ORDER_MARK: &str = "\u{feff}";
 const SEPARATORS: [char; 4] = [';', '\t', '\r', '\n'];
 
 /// Returns one page of a file. Only the first page has a header.
-pub(super) fn csv_page<const COLUMNS: usize>(
-    header: Option<[&str; COLUMNS]>,
-    rows: impl Iterator<Item = [String; COLUMNS]>,
+pub(super) fn csv_page<'a>(
+    header: Option<impl IntoIterator<Item = &'a str>>,
+    rows: impl Iterator<Item = impl IntoIterator<Item = String>>,
 ) -> Result<String, csv::Error> {
     let start = if header.is_some() { BYTE_ORDER_MARK } else { "" };
     let mut builder = csv::WriterBuilder::new();

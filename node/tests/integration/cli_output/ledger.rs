@@ -243,10 +243,14 @@ async fn an_upgrade_keeps_the_export_and_reports_the_period_that_was_pruned_befo
         json!([["gap", "", 0], ["received", "", 1_200], ["sent", "n2", -2_003]])
     );
     assert_stderr(&muxcli(&server, &["ledger", "statement"]).await, "statements need feature level 13");
+    let csv = text(&muxcli(&server, &["ledger", "export"]).await.stdout);
+    assert!(csv.lines().next().unwrap().ends_with(r#""payer_note""#), "0.8.0 has no later column: {csv}");
 
     server.run(Command::raise_feature_level());
     server.consensus.advance(1);
-    assert_eq!(text(&muxcli(&server, &export).await.stdout), text(&before.stdout));
+    let after = text(&muxcli(&server, &export).await.stdout);
+    let old_columns = |line: &str| format!("{}}}", line.split_once(r#","internal":"#).unwrap().0);
+    assert!(after.lines().map(old_columns).eq(text(&before.stdout).lines()), "{after}");
     let incomplete = muxcli(&server, &["ledger", "statement"]).await;
     assert_eq!(incomplete.status.code(), Some(1));
     assert_stderr(&incomplete, "may be incomplete: the retention setting");

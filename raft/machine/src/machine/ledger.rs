@@ -12,7 +12,7 @@ mod backlog;
 mod booking;
 mod row;
 
-pub use row::{LedgerRow, RowKind, Sums, Totals, is_internal};
+pub use row::{LedgerRow, RowKind, Sums, Totals};
 
 use super::level;
 use super::state::State;

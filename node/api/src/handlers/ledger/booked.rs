@@ -81,7 +81,7 @@ pub(super) fn read_page(
     let read = usize::try_from(cursor.loose_read).unwrap_or(usize::MAX);
     let mut loose: VecDeque<_> = ledger.loose_rows(period).into_iter().skip(read).collect();
     let mut rows = VecDeque::<LedgerRow>::new();
-    page.is_closed = cursor.is_closed;
+    (page.is_booked, page.is_closed) = (true, cursor.is_closed);
     for _ in 0..RECORDS_PER_PAGE {
         if rows.is_empty() && cursor.next < cursor.end {
             rows = ledger.rows_from(cursor.next)?.into();
@@ -99,8 +99,8 @@ pub(super) fn read_page(
         } else {
             return Ok(());
         };
-        page.reached_ms = ledger.calendar.date(row.time_ms);
         if ledger.includes(period, &row) {
+            page.reached_ms = ledger.calendar.date(row.time_ms);
             add_row(cell, addresses, row, page)?;
         }
         if page.is_full() {

@@ -61,6 +61,8 @@ pub(super) struct Page {
     pub(super) next_cursor: String,
     pub(super) reached_ms: u64,
     pub(super) is_closed: bool,
+    /// Whether the rows are from the state machine's ledger, rather than derived from events.
+    pub(super) is_booked: bool,
     /// The size of the entries' descriptions.
     bytes: usize,
 }

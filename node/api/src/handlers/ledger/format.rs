@@ -36,6 +36,9 @@ const COLUMNS: [&str; 21] = [
     "preimage",
 ];
 
+/// The number of columns in version 0.8.0. An export of events keeps them, because such a replica may continue it.
+const EVENT_COLUMNS: usize = 17;
+
 enum Field<'a> {
     /// Text that a payer, payee or operator chose.
     Text(&'a str),
@@ -82,10 +85,12 @@ pub(super) fn write(
         }
     }
     let rows = page.entries.iter().map(|entry| fields(entry, &totals[&pair_of(entry)], &calendar));
+    let columns = &COLUMNS[..if page.is_booked { COLUMNS.len() } else { EVENT_COLUMNS }];
     let text = match format {
-        LedgerFormat::JsonLines => rows.map(json_line).collect::<String>(),
+        LedgerFormat::JsonLines => rows.map(|row| json_line(columns, row)).collect::<String>(),
         LedgerFormat::Csv | LedgerFormat::Unspecified => {
-            csv_page(is_first.then_some(COLUMNS), rows.map(|row| row.map(Field::into_csv)))?
+            let cells = rows.map(|row| row.into_iter().take(columns.len()).map(Field::into_csv));
+            csv_page(is_first.then(|| columns.iter().copied()), cells)?
         }
     };
     Ok(ExportLedgerResponse {
@@ -164,7 +169,7 @@ fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal, calendar: &Calendar) -> 
     ]
 }
 
-fn json_line(row: [Field<'_>; COLUMNS.len()]) -> String {
-    let members = COLUMNS.iter().zip(row).map(|(name, field)| format!("\"{name}\":{}", field.into_json()));
+fn json_line(columns: &[&str], row: [Field<'_>; COLUMNS.len()]) -> String {
+    let members = columns.iter().zip(row).map(|(name, field)| format!("\"{name}\":{}", field.into_json()));
     format!("{{{}}}\n", members.collect::<Vec<_>>().join(","))
 }

@@ -7,7 +7,7 @@ use super::entry::{Details, Page, RECORDS_PER_PAGE, invoice_at};
 use mux_raft::archive::ScopedCell;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::ArchiveUnreadable;
-use mux_raft::machine::ledger::{LedgerRow, is_internal};
+use mux_raft::machine::ledger::LedgerRow;
 use mux_raft::machine::model::{Event, EventKind, FinalState, Verdict};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{CircuitKey, Msat, Scope};
@@ -43,8 +43,9 @@ pub(super) fn read_page(
             }
         } else if let Some((sequence, payment)) = payments.pop_front() {
             (reader.cursor.payments.after, reader.page.reached_ms) = (sequence, calendar.date(payment_ms));
-            if sequence != payment.index && cursor.includes(reader.page.reached_ms) {
-                reader.add_payment(&payment)?;
+            let is_wanted = sequence != payment.index && cursor.includes(reader.page.reached_ms);
+            if let Some(row) = LedgerRow::of_payment(&payment).filter(|_| is_wanted) {
+                reader.page.add_sent(row, &payment);
             }
             if payments.is_empty() {
                 payments = reader.next_payments()?;
@@ -91,15 +92,6 @@ impl Reader<'_> {
         }
     }
 
-    fn add_payment(&mut self, payment: &OutgoingPayment) -> Result<(), ArchiveUnreadable> {
-        if let Some(row) = LedgerRow::of_payment(payment) {
-            let invoice = invoice_at(self.cell.unscoped(), &row.hash, row.time_ms)?;
-            let is_internal = invoice.is_some_and(|invoice| is_internal(&invoice, payment));
-            self.page.add_sent(LedgerRow { is_internal, ..row }, payment);
-        }
-        Ok(())
-    }
-
     fn add_event(&mut self, event: &Event) -> Result<(), ArchiveUnreadable> {
         match event.kind {
             EventKind::Settled { received_msat } | EventKind::Partial { received_msat } => {
@@ -122,11 +114,9 @@ impl Reader<'_> {
             self.page.add(row, Details::default());
             return Ok(());
         };
-        let payment = self.cell.unscoped().find_payment(&event.hash)?;
-        let is_internal = payment.is_some_and(|payment| is_internal(&found.invoice, &payment));
         let details = Details::of_invoice(&found.invoice, self.addresses);
         for row in LedgerRow::of_invoice(&found.invoice, &found.htlcs, event.time_ms) {
-            self.page.add(LedgerRow { is_internal, ..row }, details.clone());
+            self.page.add(row, details.clone());
         }
         Ok(())
     }

@@ -134,8 +134,7 @@ impl LedgerRow {
 
 /// Returns whether an outgoing payment pays the cluster's invoice with the same hash. A hold invoice can share its hash
 /// with another node's invoice, as in a swap, so its payment request must match too.
-#[must_use]
-pub fn is_internal(invoice: &Invoice, payment: &OutgoingPayment) -> bool {
+pub(super) fn is_internal(invoice: &Invoice, payment: &OutgoingPayment) -> bool {
     let request = &payment.order.payment_request;
     let is_same_request = !request.is_empty() && request.eq_ignore_ascii_case(invoice.bolt11());
     invoice.state.is_decided()
