@@ -101,9 +101,10 @@ impl Ledger {
     }
 
     /// Adds a row, and returns the page that it completes.
-    fn add(&mut self, row: LedgerRow) -> Option<LedgerPage> {
-        if let Some(key) = row.circuit_key() {
-            self.unexpected.remove(&key);
+    fn add(&mut self, mut row: LedgerRow) -> Option<LedgerPage> {
+        // The period of the replaced row may be closed, so its money must not move to a later one.
+        if let Some(replaced) = row.circuit_key().and_then(|key| self.unexpected.remove(&key)) {
+            row.time_ms = row.time_ms.min(replaced.time_ms);
         }
         if row.kind == RowKind::Received && row.node.is_none() {
             self.note_pruned(row.owner, row.time_ms);

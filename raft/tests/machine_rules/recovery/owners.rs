@@ -121,3 +121,23 @@ fn a_recovered_payment_returns_to_its_period_even_without_its_event_or_after_lat
         new.assert_snapshot_is_complete();
     }
 }
+
+#[test]
+fn a_late_receipt_for_an_unexpected_htlc_leaves_its_amount_in_the_earlier_period() {
+    let mut old = raised(2);
+    let restore = Restore { takeover: Some(Takeover::default()), ..Restore::backup_of(&old) };
+    let htlc = || of_kind(InvoiceKind::Stored, whole_htlc(1, 1));
+    old.add(1, InvoiceKind::Stored, 1000);
+    assert_eq!(old.judge(1, htlc()), Verdict::Settle);
+    let receipt = Box::new(cell(&old).find_receipt(&hash(1)).unwrap().unwrap());
+    let (mut new, _) = restore.run();
+    assert_ne!(new.judge(1, htlc()), Verdict::Settle);
+    new.end(1, 1, FinalOutcome::Settled);
+    let closed = 0..new.time_ms + 1;
+    assert_eq!(net_msat(&new, &closed), 1_000);
+
+    new.pass(1_000);
+    new.run(Command::Recovery(RecoveryCommand::AddReceipt { receipt, are_numbers_free: true }));
+    assert_eq!(new.state_of(1), InvoiceState::Settled);
+    assert_eq!([closed, 0..u64::MAX].map(|period| net_msat(&new, &period)), [1_000; 2]);
+}
