@@ -115,7 +115,7 @@ impl State {
             let has_backlog = matches!(envelope.command, Command::Tick) && self.has_ledger_backlog();
             let backlog = has_backlog.then(|| self.read_backlog(archive)).transpose()?;
             // Retention must not remove a payment before the ledger has it.
-            if backlog.as_ref().is_none_or(|batch| batch.is_last) {
+            if backlog.as_ref().is_none_or(|batch| batch.is_last) && !self.is_retention_suspended() {
                 self.archiving(&mut step).forget_archived(envelope, archive)?;
             }
             backlog.into_iter().for_each(|batch| self.book_backlog(&mut step, batch));

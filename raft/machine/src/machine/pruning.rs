@@ -14,7 +14,7 @@ use super::extension::RecordExtension;
 use super::heights::HeightView;
 use super::index::TOMBSTONE_SLACK_MS;
 use super::level;
-use super::model::InvoiceState;
+use super::model::{Invoice, InvoiceState};
 use super::reply::{Reply, invalid};
 use super::sending::{Outcome, OutgoingPayment, PaymentEnd};
 use super::state::State;
@@ -225,6 +225,21 @@ impl State {
         self.feature_level() >= level::RETENTION_SKIPS
             && self.extended.keep_finished_ms.is_some()
             && self.pruning.due_ms <= self.core.time_ms
+            && !self.is_retention_suspended()
+    }
+
+    /// Only its invoice shows that a receipt is already in the ledger, so retention waits for an unread journal.
+    pub(super) fn is_retention_suspended(&self) -> bool {
+        self.awaits_any_journal() && !self.unaccepted_gaps().is_empty()
+    }
+
+    /// Returns whether an unknown invoice from a receipt may be unknown only because retention has removed it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_pruned(&self, invoice: &Invoice) -> bool {
+        let since_ms =
+            if invoice.state.is_decided() { invoice.decided_at_ms } else { invoice.finalized_at_ms };
+        since_ms <= self.pruning.pruned_until_ms
     }
 
     /// Returns the latest time at which a pruned invoice had finished. Only pruning from feature level 13 on counts.

@@ -141,3 +141,27 @@ fn a_late_receipt_for_an_unexpected_htlc_leaves_its_amount_in_the_earlier_period
     assert_eq!(new.state_of(1), InvoiceState::Settled);
     assert_eq!([closed, 0..u64::MAX].map(|period| net_msat(&new, &period)), [1_000; 2]);
 }
+
+#[test]
+fn retention_waits_for_an_unread_journal_until_its_gap_is_accepted() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut old = raised(2);
+    old.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
+    let mut restore =
+        Restore { read: vec![1], takeover: Some(Takeover::default()), ..Restore::backup_of(&old) };
+    old.pass(1_000);
+    (1..=2).for_each(|invoice| pay(&mut old, whole_htlc(invoice, invoice.into())));
+    restore.journal(&old, 1, &[]);
+    let (mut new, _) = restore.run();
+    new.time_ms += 4 * HOUR_MS;
+    new.blocks(EXPIRY + 1);
+    new.run(Command::Tick);
+    assert!(!new.state.may_have_pruned(&old.find(2)) && !new.state.has_backlog());
+
+    let receipt = Box::new(cell(&old).find_receipt(&hash(2)).unwrap().unwrap());
+    new.run(Command::Recovery(RecoveryCommand::AddReceipt { receipt, are_numbers_free: true }));
+    new.run(Command::Recovery(RecoveryCommand::AcceptGaps));
+    new.run(Command::Tick);
+    assert!(new.state.invoice_counts().is_empty() && new.state.may_have_pruned(&old.find(2)));
+    assert_eq!(net_msat(&new, &(NOW..NOW + 2_000)), 2_000);
+}

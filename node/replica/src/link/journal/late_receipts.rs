@@ -25,6 +25,19 @@ const RECEIPT_BYTES_MAX: usize = 64 << 10;
 
 const UNKNOWN_NODE: &str = "the restore did not know this front node, and has not read its journal";
 
+const MAY_BE_PRUNED: &str = "some receipts were skipped, because retention may have removed their invoices";
+
+/// What to do with a receipt.
+#[derive(Clone, Copy)]
+enum ReceiptUse {
+    Add {
+        are_numbers_free: bool,
+    },
+    Skip,
+    /// The payment may be missing, but adding it could count it twice.
+    Report,
+}
+
 pub(super) struct LateReader<'a> {
     source: &'a ReceiptSource,
     client: &'a LndClient,
@@ -158,7 +171,10 @@ impl<'a> LateReader<'a> {
                 is_wanted(receipt.invoice.state) && !planted(Mutant::RestoreIgnoresLateJournal)
             });
             let additions = stream::iter(receipts).map(|receipt| Box::pin(self.add(receipt)));
-            additions.buffer_unordered(CONCURRENT_MAX).try_collect::<()>().await?;
+            let uses: Vec<ReceiptUse> = additions.buffer_unordered(CONCURRENT_MAX).try_collect().await?;
+            if uses.iter().any(|one| matches!(one, ReceiptUse::Report)) {
+                self.causes.insert(MAY_BE_PRUNED);
+            }
             if let Some(status) = message.status {
                 return Ok(status);
             }
@@ -198,15 +214,15 @@ impl<'a> LateReader<'a> {
         None
     }
 
-    async fn add(&self, mut receipt: Receipt) -> Result<(), JournalError> {
+    async fn add(&self, mut receipt: Receipt) -> Result<ReceiptUse, JournalError> {
         let invoice = receipt.invoice.clone();
-        let Some(are_numbers_free) = self.source.look_up(move |cell| judge(cell, &invoice)).await? else {
-            return Ok(());
-        };
+        let judged = self.source.look_up(move |cell| judge(cell, &invoice)).await?;
+        let ReceiptUse::Add { are_numbers_free } = judged else { return Ok(judged) };
         if JournalRecord::Receipt(Box::new(receipt.clone())).encode().len() > RECEIPT_BYTES_MAX {
             receipt.parts.clear();
         }
-        self.propose(RecoveryCommand::AddReceipt { receipt: Box::new(receipt), are_numbers_free }).await
+        self.propose(RecoveryCommand::AddReceipt { receipt: Box::new(receipt), are_numbers_free }).await?;
+        Ok(judged)
     }
 
     async fn propose(&self, command: RecoveryCommand) -> Result<(), JournalError> {
@@ -215,19 +231,17 @@ impl<'a> LateReader<'a> {
     }
 }
 
-/// Returns whether no other invoice has this one's indexes, or `None` if the cluster does not need its receipt.
-fn judge(cell: &StateCell, invoice: &Invoice) -> Result<Option<bool>, ArchiveUnreadable> {
-    let is_past_retention = cell.read(|state| {
-        let changed_ms = invoice.finalized_at_ms.max(invoice.decided_at_ms);
-        state.keep_finished_ms().is_some_and(|keep_ms| changed_ms.saturating_add(keep_ms) < state.time_ms())
-    });
+/// Decides whether the cluster needs an invoice's receipt, and whether no other invoice has its indexes.
+fn judge(cell: &StateCell, invoice: &Invoice) -> Result<ReceiptUse, ArchiveUnreadable> {
     let is_recorded = |known: &Invoice| {
         let awaits_preimage = known.state == InvoiceState::Settling && known.needs_preimage();
         known.state.is_decided() && known.is_same_payment(invoice) && !awaits_preimage
     };
     match cell.find_invoice(&invoice.hash)? {
-        Some(known) if is_recorded(&known.invoice) => return Ok(None),
-        None if is_past_retention => return Ok(None),
+        Some(known) if is_recorded(&known.invoice) => return Ok(ReceiptUse::Skip),
+        None if cell.read(|state| state.may_have_pruned(invoice)) => {
+            return Ok(if invoice.state.is_decided() { ReceiptUse::Report } else { ReceiptUse::Skip });
+        }
         _ => {}
     }
     let numbers = [
@@ -238,8 +252,8 @@ fn judge(cell: &StateCell, invoice: &Invoice) -> Result<Option<bool>, ArchiveUnr
     for (order, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
         let page = InvoicePage { order, first: number, last: number, newest_first: false, limit: 1 };
         if cell.list_invoices(page)?.iter().any(|other| other.invoice.hash != invoice.hash) {
-            return Ok(Some(false));
+            return Ok(ReceiptUse::Add { are_numbers_free: false });
         }
     }
-    Ok(Some(true))
+    Ok(ReceiptUse::Add { are_numbers_free: true })
 }
