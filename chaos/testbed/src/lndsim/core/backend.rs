@@ -25,10 +25,12 @@ pub enum BlockingQuery {
     Channels,
     /// `LookupHtlcResolution`, which also needs only the database.
     Resolutions,
+    /// `GetChanInfo`, which reads the graph from the database.
+    Graph,
 }
 
 impl Core {
-    /// Returns whether this kind of query completes without blocking. `GetChanInfo` and `ClosedChannels` never block.
+    /// Returns whether this kind of query completes without blocking. `ClosedChannels` never blocks.
     #[must_use]
     pub fn answers(&self, query: BlockingQuery) -> bool {
         let stopped = self.db.chain.backend_stopped;
@@ -37,6 +39,7 @@ impl Core {
             BlockingQuery::Blocks => !stopped || !self.mem.notifier_waits,
             BlockingQuery::Channels => !self.db.settings.lists_wait,
             BlockingQuery::Resolutions => !self.mem.lookups_wait,
+            BlockingQuery::Graph => !self.mem.graph_waits,
         }
     }
 

@@ -58,6 +58,12 @@ pub struct Channel {
     /// The height at which the last output was resolved.
     #[serde(default)]
     pub resolved_height: u32,
+    /// The base of the inbound fee that the node announces. A negative fee is a discount.
+    #[serde(default)]
+    pub inbound_base_msat: i32,
+    /// The rate of that fee.
+    #[serde(default)]
+    pub inbound_rate_ppm: i32,
 }
 
 /// The stage at which a test pauses HTLC resolutions on their way from the mailbox to finality.
@@ -161,6 +167,8 @@ impl Channel {
             closing_unix_ms: 0,
             spent_height: 0,
             resolved_height: 0,
+            inbound_base_msat: 0,
+            inbound_rate_ppm: 0,
         }
     }
 
@@ -174,6 +182,13 @@ impl Channel {
     #[must_use]
     pub fn in_graph(&self) -> bool {
         self.spent_height == 0 && matches!(self.status, ChannelStatus::Open | ChannelStatus::Closing(_))
+    }
+
+    /// Returns what a forward of this amount pays for arriving on the channel (graph/db/models/inbound_fee.go).
+    #[must_use]
+    pub fn inbound_fee_msat(&self, amount_msat: u64) -> i128 {
+        let rate_ppm = i128::from(self.inbound_rate_ppm.clamp(-10_000_000, 10_000_000));
+        i128::from(self.inbound_base_msat) + rate_ppm * i128::from(amount_msat) / 1_000_000
     }
 
     /// Returns the peer's channel reserve: 1% of the capacity.

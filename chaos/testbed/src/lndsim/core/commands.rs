@@ -39,6 +39,13 @@ impl Core {
                 self.set_stage_limit(&ctl::SetStageLimitRequest { chan_id, limit, release_after_ms: 0 })?;
             }
             Command::SetDownstream(request) => self.set_downstream(&request)?,
+            Command::SetInboundFee { chan_id, base_msat, rate_ppm } => {
+                for chan_id in self.selected_channels(chan_id)? {
+                    if let Some(channel) = self.channel_mut(chan_id) {
+                        (channel.inbound_base_msat, channel.inbound_rate_ppm) = (base_msat, rate_ppm);
+                    }
+                }
+            }
             Command::SetPaying(request) => self.set_paying(&request),
             Command::MineBlocks(request) => return self.mine_blocks(&request),
             Command::SetHeight(request) => return self.set_height(&request),
@@ -54,6 +61,7 @@ impl Core {
                 self.end_stream(slot.stream, StreamError::unknown("forward does not exist"));
             }
             Command::BlockLookups(block) => self.mem.lookups_wait = block,
+            Command::BlockGraph(block) => self.mem.graph_waits = block,
             Command::FreezeReads(request) => {
                 self.db.settings.reads_frozen = request.frozen;
                 self.dirty.settings = true;

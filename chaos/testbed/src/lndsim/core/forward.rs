@@ -14,7 +14,7 @@ use mux_proto::lndsim::routerrpc::{self, htlc_event};
 use mux_raft::types::Preimage;
 
 impl Core {
-    /// Forwards an HTLC under a zero-fee policy, the most permissive one. If the HTLC is replayed and resumed again
+    /// Forwards an HTLC without an outbound fee, the most permissive policy. If the HTLC is replayed and resumed again
     /// while its circuit exists, the second forward is dropped. That is the only check: LND does not verify that the
     /// incoming HTLC is still pending (htlcswitch/circuit_map.go, `CommitCircuits`).
     pub(super) fn forward(&mut self, key: HtlcKey, place: PackageRef, amounts: AmountOverrides) {
@@ -30,7 +30,9 @@ impl Core {
         if !self.is_active(chan_id) {
             return self.fail_forward(key, place, LinkFailure::UnknownChannel);
         }
-        if incoming_msat < amount_msat {
+        let fee_msat =
+            self.db.channels.get(&key.chan_id).map_or(0, |from| from.inbound_fee_msat(amount_msat));
+        if i128::from(incoming_msat) < i128::from(amount_msat) + fee_msat.max(0) {
             return self.fail_forward(key, place, LinkFailure::FeeInsufficient);
         }
         let incoming_active = self.is_active(key.chan_id);

@@ -86,6 +86,15 @@ pub enum Command {
     StopSigning(ctl::StopSigningRequest),
     /// Sets how the downstream peer handles forwarded HTLCs.
     SetDownstream(ctl::SetDownstreamRequest),
+    /// Sets the inbound fee that the node announces.
+    SetInboundFee {
+        /// The channel, or 0 for all channels.
+        chan_id: u64,
+        /// The base fee, which is negative for a discount.
+        base_msat: i32,
+        /// The rate, which is negative for a discount.
+        rate_ppm: i32,
+    },
     /// Changes how the node sends payments.
     SetPaying(ctl::SetPayingRequest),
     /// Mines blocks.
@@ -110,6 +119,8 @@ pub enum Command {
     EndStream,
     /// Blocks or unblocks `LookupHtlcResolution`, as a busy database does.
     BlockLookups(bool),
+    /// Blocks or unblocks `GetChanInfo`, as a busy database does.
+    BlockGraph(bool),
     /// Stops or resumes reading interceptor responses, to create back-pressure.
     FreezeReads(ctl::FreezeReadsRequest),
     /// Stops or resumes sending final HTLC events.

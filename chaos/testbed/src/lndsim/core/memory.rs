@@ -90,6 +90,8 @@ pub(super) struct VolatileState {
     pub(super) notifier_waits: bool,
     /// Whether `LookupHtlcResolution` blocks.
     pub(super) lookups_wait: bool,
+    /// Whether `GetChanInfo` blocks.
+    pub(super) graph_waits: bool,
     /// The time at which the chain backend last stalled.
     pub(super) backend_stopped_ms: u64,
     /// The remaining phases of a restart.

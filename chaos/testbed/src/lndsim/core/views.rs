@@ -128,7 +128,8 @@ impl Core {
             }
         };
         let channel = self.db.channels.values().filter(|channel| channel.in_graph()).find(wanted)?;
-        let policy = || {
+        let policy = |node: &str| {
+            let is_own = node == self.db.settings.identity_pubkey;
             Some(lnrpc::RoutingPolicy {
                 time_lock_delta: 80,
                 min_htlc: 1000,
@@ -137,6 +138,8 @@ impl Core {
                 disabled: !self.is_active(channel.chan_id),
                 max_htlc_msat: channel.capacity_sat.saturating_mul(990),
                 last_update: u32::try_from(self.now_ms / 1000).unwrap_or(u32::MAX),
+                inbound_fee_base_msat: if is_own { channel.inbound_base_msat } else { 0 },
+                inbound_fee_rate_milli_msat: if is_own { channel.inbound_rate_ppm } else { 0 },
             })
         };
         let mut keys = [self.db.settings.identity_pubkey.clone(), channel.remote_pubkey.clone()];
@@ -147,11 +150,11 @@ impl Core {
             last_update,
             channel_id: channel.chan_id,
             chan_point: channel.point(),
+            capacity: sat(channel.capacity_sat),
+            node1_policy: policy(&node1_pub),
+            node2_policy: policy(&node2_pub),
             node1_pub,
             node2_pub,
-            capacity: sat(channel.capacity_sat),
-            node1_policy: policy(),
-            node2_policy: policy(),
         })
     }
 

@@ -50,6 +50,7 @@ impl Lightning for NodeService {
 
     async fn get_chan_info(&self, request: Request<ChanInfoRequest>) -> RpcResult<ChannelEdge> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetChanInfo")?;
+        self.node.until_unblocked(BlockingQuery::Graph).await;
         let edge = self.node.read(|core| core.get_chan_info(request.get_ref()));
         edge.map(Response::new).ok_or_else(|| Status::not_found("edge not found"))
     }

@@ -301,6 +301,26 @@ fn a_forward_with_insufficient_balance_emits_a_link_failure() {
 }
 
 #[test]
+fn a_forward_must_pay_a_positive_inbound_fee_and_its_amount_despite_a_discount() {
+    for (base_msat, rate_ppm, incoming_amount_msat, is_forwarded) in
+        [(5, 1_999, 10_024, true), (5, 1_999, 10_023, false), (-5, 0, 10_000, true), (-5, 0, 9_999, false)]
+    {
+        let mut fixture = Fixture::new();
+        fixture.open(OUT_CHAN, 5_000_000);
+        fixture.command(Command::SetInboundFee { chan_id: 0, base_msat, rate_ppm });
+        let stream = fixture.connect();
+        let outgoing_amount_msat = 10_000;
+        let key = fixture.add_with(ctl::AddHtlcRequest {
+            incoming_amount_msat,
+            outgoing_amount_msat,
+            ..Fixture::forward()
+        });
+        fixture.resume(stream, key);
+        assert_eq!(fixture.failed_with(key).is_none(), is_forwarded, "{incoming_amount_msat}");
+    }
+}
+
+#[test]
 fn a_resumed_htlc_is_forwarded_and_settles_from_downstream() {
     let mut fixture = Fixture::new();
     fixture.open(OUT_CHAN, 5_000_000);
