@@ -8,10 +8,13 @@
 //!
 //! **Failures.** The front node reports an onion that cannot be decrypted, with an `INVALID_ONION_*` code. Every other
 //! invalid HTLC gets a failure that is encrypted as the virtual node. An unknown hash, a wrong or missing secret, a
-//! zero amount, a spontaneous payment, and an insufficient fee or CLTV delta for the front node's hop all get the same
-//! `incorrect_or_unknown_payment_details`. For the last case, BOLT 4 has `fee_insufficient` and
-//! `incorrect_cltv_expiry`, but only the front node could send those, and LND's interceptor API does not allow it. A
-//! payer that follows the route hint never causes that case.
+//! zero amount, a spontaneous payment, an incoming amount below the outgoing one, and an insufficient CLTV delta all get
+//! the same `incorrect_or_unknown_payment_details`.
+//!
+//! **The fee** is checked last. If only a part of it is missing, the link accepts the HTLC if its channel's inbound
+//! discount covers that part. Otherwise, the payer may have used an outdated discount or that of a parallel channel.
+//! LND's interceptor API cannot send `fee_insufficient`, so the failure is `final_incorrect_htlc_amount`, after which
+//! payers also try another route.
 //!
 //! **Blinded HTLCs.** An onion that the node key cannot decrypt is tried with the key of a [payment
 //! path](crate::blinding), and then gets the same checks. Its only failure is `INVALID_ONION_HMAC`, as for an unknown
@@ -25,10 +28,12 @@
 
 mod checks;
 mod htlc;
+mod inbound_fee;
 mod recorded_failure;
 mod screener;
 
 pub use checks::{RejectCause, Screened, screen};
 pub use htlc::{InterceptedHtlc, MalformedRequest, is_on_chain};
+pub use inbound_fee::InboundFee;
 pub use recorded_failure::{answer_for, answer_recorded};
 pub use screener::{ClusterScreener, HtlcScreener, ScreenContext};

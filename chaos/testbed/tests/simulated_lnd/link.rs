@@ -1,5 +1,6 @@
 //! A replica's links, connected to the simulated LND over gRPC and TLS.
 
+mod discounts;
 mod lnd;
 mod on_chain;
 mod payments;

@@ -55,6 +55,8 @@ struct NodeSetup {
     lacks_fence: bool,
     is_cln: bool,
     lacks_clock: bool,
+    /// Whether the node's route hints have a fee, from which a payer can deduct an inbound discount.
+    has_hint_fee: bool,
     protection: ProtectionGaps,
 }
 
@@ -68,7 +70,7 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 10] = [
+const NODE_RULES: [NodeRule; 11] = [
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
@@ -120,6 +122,15 @@ const NODE_RULES: [NodeRule; 10] = [
         remedy: "Run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`. The \
                  replica's macaroon needs uri:/chainrpc.ChainKit/GetBlockHash and \
                  uri:/chainrpc.ChainKit/GetBlock.",
+    },
+    NodeRule {
+        cause: Cause::Permission,
+        affects_hold_invoices: false,
+        is_off: |node| node.has_hint_fee && node.protection.cannot_read_policies,
+        summary: "A payer that deducts an inbound discount from the hint's fee cannot pay through {nodes}: the macaroon of \
+                  replica {replica} cannot read channel policies.",
+        remedy: "Run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`. The \
+                 replica's macaroon needs uri:/lnrpc.Lightning/GetChanInfo.",
     },
     NodeRule {
         cause: Cause::ForceCloseOff,
@@ -213,6 +224,7 @@ impl Context {
                 FenceView::Absent => !lacks_proxy,
                 FenceView::Present(status) => !status.save_error.is_empty(),
             };
+            let policy = self.read_cluster(|state| state.front_node(&view.node).map(|front| front.policy));
             Some(NodeSetup {
                 alias: view.alias,
                 lacks_proxy,
@@ -220,6 +232,7 @@ impl Context {
                 lacks_fence,
                 is_cln,
                 lacks_clock,
+                has_hint_fee: policy.is_some_and(|policy| policy.fee_base_msat > 0 || policy.fee_ppm > 0),
                 protection,
             })
         });
@@ -287,6 +300,15 @@ mod tests {
             let found: Vec<_> =
                 of_nodes(1, &nodes).map(|off| (off.cause, off.affects_hold_invoices)).collect();
             assert_eq!(found, [(Cause::NoJournal, !is_cln)]);
+        }
+    }
+
+    #[test]
+    fn unreadable_channel_policies_are_reported_only_if_the_hint_has_a_fee() {
+        for has_hint_fee in [false, true] {
+            let protection = ProtectionGaps { cannot_read_policies: true, ..ProtectionGaps::default() };
+            let nodes = [NodeSetup { has_hint_fee, protection, ..NodeSetup::default() }];
+            assert_eq!(of_nodes(1, &nodes).count(), usize::from(has_hint_fee));
         }
     }
 

@@ -1,10 +1,13 @@
 //! Queries on LND's channel graph. A macaroon need not permit them.
 
-use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon};
+use super::permissions::is_permitted;
+use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon, NodeKind};
 use http::uri::PathAndQuery;
 use mux_machine::types::NodePubkey;
+use mux_proto::lndapi;
 use mux_proto::lnrpc::{ChanInfoRequest, ChannelEdge, NodeInfo, NodeInfoRequest};
 use mux_raft_io::PeerChannel;
+use muxd_lightning::screen::InboundFee;
 use tonic::client::Grpc;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
@@ -26,6 +29,31 @@ impl LndClient {
         let mut client = self.lightning();
         self.once("GetChanInfo", client.get_chan_info(ChanInfoRequest { chan_id, ..Default::default() }))
             .await
+    }
+
+    /// Returns the inbound fee that the front node `node` announces for one of its channels, also a private one.
+    /// `chan_id` is the id in circuit keys.
+    #[doc(hidden)]
+    pub async fn inbound_fee(&self, node: &NodePubkey, chan_id: u64) -> Result<InboundFee, LndError> {
+        if self.kind() == NodeKind::Cln {
+            // Core Lightning has no inbound fees.
+            return Ok(InboundFee::default());
+        }
+        // A zero-conf channel keeps its alias in circuit keys, but the graph drops the alias when it is announced.
+        let request = match self.channel_point(chan_id) {
+            Some(chan_point) => ChanInfoRequest { chan_id: 0, chan_point },
+            None => ChanInfoRequest { chan_id, ..Default::default() },
+        };
+        let edge: lndapi::lnrpc::ChannelEdge = self.relay("/lnrpc.Lightning/GetChanInfo", request).await?;
+        let own = if edge.node1_pub == node.to_string() { edge.node1_policy } else { edge.node2_policy };
+        let own = own.unwrap_or_default();
+        Ok(InboundFee { base_msat: own.inbound_fee_base_msat, rate_ppm: own.inbound_fee_rate_milli_msat })
+    }
+
+    /// Returns whether the macaroon permits `GetChanInfo`. Retries until LND responds.
+    #[doc(hidden)]
+    pub async fn may_read_policies(&self) -> bool {
+        is_permitted(|| self.channel_edge(0)).await
     }
 
     /// Returns a client for methods that the generated clients lack.

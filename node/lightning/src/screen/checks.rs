@@ -1,4 +1,5 @@
 use super::htlc::InterceptedHtlc;
+use super::inbound_fee::InboundFee;
 use crate::blinding::LastHop;
 use crate::htlc::{Failure, FrontNodeCode};
 use crate::keys::ClusterKeys;
@@ -190,7 +191,11 @@ fn check_blinded(
         has_amp: false,
         custom: Vec::new(),
     };
-    let checked = check_payload(keys, htlc, policy, &payload).map_err(|failed| failed.cause())?;
+    // In a blinded path, the front node derives the outgoing amount from the incoming one and the whole fee. A discount
+    // that the payer has deducted is then missing from the outgoing amount, but must count as missing from the fee.
+    let backed_msat = blinded.amt_to_forward.min(htlc.incoming_amount_msat);
+    let htlc = InterceptedHtlc { outgoing_amount_msat: htlc.outgoing_amount_msat.max(backed_msat), ..*htlc };
+    let checked = check_payload(keys, &htlc, policy, &payload).map_err(|failed| failed.cause())?;
     Ok((checked, CustomRecords(vec![payment.to_record()])))
 }
 
@@ -226,6 +231,10 @@ fn check_payload(
     }
     let terms = keys.secrets().open(&htlc.hash, &data.secret);
     let terms = terms.ok_or(FailedCheck::IncorrectDetails(RejectCause::SecretNotGenuine))?;
+    if !InboundFee::default().is_covered(policy, htlc.outgoing_amount_msat, htlc.incoming_amount_msat) {
+        let message = FailureMessage::FinalIncorrectHtlcAmount { htlc_msat: htlc.outgoing_amount_msat };
+        return Err(FailedCheck::Message(RejectCause::IncomingAmount, message));
+    }
     Ok(ProposedHtlc {
         chan_id: htlc.chan_id,
         htlc_id: htlc.htlc_id,
@@ -242,12 +251,9 @@ fn check_payload(
     })
 }
 
-/// Checks the fee and CLTV delta, as the front node would for a real forward.
+/// Checks the amount without the fee, and the CLTV delta, as the front node would for a real forward.
 fn check_hop(htlc: &InterceptedHtlc<'_>, policy: &FrontNodePolicy) -> Result<(), RejectCause> {
-    let outgoing = htlc.outgoing_amount_msat;
-    let base = Msat(u64::from(policy.fee_base_msat));
-    let needed = outgoing.hop_fee(base, policy.fee_ppm).and_then(|fee| outgoing.checked_add(fee));
-    if needed.is_none_or(|needed| htlc.incoming_amount_msat < needed) {
+    if htlc.incoming_amount_msat < htlc.outgoing_amount_msat {
         return Err(RejectCause::IncomingAmount);
     }
     let needed = htlc.outgoing_expiry.checked_add(BlockHeight::from(policy.cltv_delta));

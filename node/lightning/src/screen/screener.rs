@@ -56,6 +56,15 @@ pub struct ScreenContext {
     pub height: Option<BlockHeight>,
 }
 
+impl ScreenContext {
+    /// Returns the context in which an HTLC needs no fee.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_fee(self) -> Self {
+        Self { policy: FrontNodePolicy { fee_base_msat: 0, fee_ppm: 0, ..self.policy }, ..self }
+    }
+}
+
 /// The [`HtlcScreener`] that uses the cluster's real keys.
 #[derive(Clone, Debug)]
 pub struct ClusterScreener {

@@ -12,6 +12,7 @@
 //! * None of our HTLCs gets a response before the read barrier passes, except for SETTLEs on a degraded stream.
 //! * An HTLC is failed without a decision in the Raft log only if there is a quorum, its circuit key has been absent
 //!   from the state since this session started, and it was never proposed from this stream.
+//! * An HTLC that may have been failed before gets no inbound discount.
 //! * On-chain HTLCs are settled or get no response.
 //! * An HTLC that is no longer pending is neither proposed nor resumed, even if LND replays it.
 //! * Forwards are resumed without waiting for a quorum, session or barrier. On-chain forwards get no response.
@@ -19,6 +20,7 @@
 //! * A stream is opened before the Raft log records its session. Until then, our HTLCs only get recorded decisions.
 //! * After a process stall, no report or HTLC is proposed until the link has caught up with LND's events.
 
+mod discounts;
 mod disk_space;
 mod finals;
 mod intercepted;

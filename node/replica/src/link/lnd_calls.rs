@@ -4,9 +4,11 @@
 //! * `lookup` checks whether delivered HTLCs are still pending.
 //! * `finals` finds their final resolutions, and `claims` verifies who spent them on chain.
 //! * `graph` finds the liquidity that payers can reach. `firewall` sends the firewall rules to the proxy.
+//! * `discounts` reads the inbound discount of an HTLC's channel.
 //! * `rescue` force-closes a channel, so that LND claims its HTLCs on chain.
 
 pub(super) mod claims;
+pub(super) mod discounts;
 pub(super) mod finals;
 pub(super) mod firewall;
 pub(super) mod graph;

@@ -27,8 +27,8 @@ use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
 use super::journal::{FenceVerdicts, ReceiptSource, generation_source};
 use super::lnd_calls::finals::{self, HtlcUpdate};
-use super::lnd_calls::rescue;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
+use super::lnd_calls::{claims, discounts, rescue};
 use super::node_locks::NodeLock;
 use super::reach::{ChannelList, ListedChannel};
 use super::refusals::RecentRefusals;
@@ -185,6 +185,7 @@ impl Supervisor {
             blocking: parts.wiring.blocking.clone(),
             events: events_to,
             listing: None,
+            discounts: Default::default(),
             permission_checks: Default::default(),
             receipts: ReceiptSource {
                 node: parts.front.node,
@@ -452,11 +453,9 @@ impl Supervisor {
             self.jobs.check_close_permissions(client, alias.clone(), connection.clone());
         }
         if let Some(client) = self.client.clone() {
-            self.jobs.permission_checks.spawn(super::lnd_calls::claims::check_permissions(
-                client,
-                alias.clone(),
-                connection.clone(),
-            ));
+            let checks = &mut self.jobs.permission_checks;
+            checks.spawn(discounts::check_permission(client.clone(), connection.clone()));
+            checks.spawn(claims::check_permissions(client, alias.clone(), connection.clone()));
         }
         self.open_at = Instant::now();
         self.backoff.reset();

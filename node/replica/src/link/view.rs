@@ -68,6 +68,7 @@ pub struct ProtectionGaps {
     pub cannot_close: bool,
     pub cannot_store_preimages: bool,
     pub cannot_read_blocks: bool,
+    pub cannot_read_policies: bool,
     /// Whether a peer can stop the node's interceptor.
     pub is_stoppable: bool,
     /// Whether the node is a Core Lightning whose plugin or proxy cannot read the time of a block.

@@ -21,7 +21,7 @@ use muxd::screen::{ClusterScreener, Failure, FrontNodeCode, RejectCause, ScreenC
 use muxd_lightning::blinding::{BlindedInvoice, Unblinder};
 use muxd_lightning::htlc::{HtlcId, HtlcRequest};
 use muxd_lightning::invoice::{Issuer, create_blinded};
-use muxd_lightning::screen::HtlcScreener as _;
+use muxd_lightning::screen::{HtlcScreener as _, InboundFee};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use secp256k1::{SECP256K1, SecretKey};
 use std::{collections::BTreeMap, sync::Arc};
@@ -130,7 +130,11 @@ impl Fixture {
 
     /// Pays the invoice. Returns what the front node's interceptor gets, or `None` if a node refuses the HTLC.
     fn pay(&self, height: u32, shadow_blocks: u32) -> Option<HtlcRequest> {
-        let (mut add, mut request) = (self.send(height, shadow_blocks), None);
+        self.forward(self.send(height, shadow_blocks), height)
+    }
+
+    fn forward(&self, mut add: UpdateAddHTLC, height: u32) -> Option<HtlcRequest> {
+        let mut request = None;
         for node in &self.nodes {
             let next = peel_payment_onion(&add, node, &LdkStubs::default(), SECP256K1, height, false).ok()?;
             let PendingHTLCRouting::Forward { onion_packet, short_channel_id, blinded, .. } = next.routing
@@ -201,6 +205,30 @@ fn ldk_pays_and_forwards_over_paths_with_any_fees() {
 }
 
 #[test]
+fn a_discount_that_is_deducted_from_a_path_reduces_the_fee_and_not_the_amount() {
+    let front = FrontNodePolicy { fee_base_msat: 1_000, fee_ppm: 0, ..policy() };
+    let fixture = Fixture::new(AMOUNT, None, front);
+    let mut add = fixture.send(HEIGHT, 0);
+    add.amount_msat -= 300;
+    let request = fixture.forward(add, HEIGHT).unwrap();
+    assert_eq!(request.outgoing_amount_msat, AMOUNT.0 - 300);
+    assert!(matches!(
+        fixture.screen(&request).0,
+        Screened::Reject { cause: RejectCause::IncomingAmount, .. }
+    ));
+
+    let context = ScreenContext { policy: front, height: Some(HEIGHT) }.without_fee();
+    let Screened::Offer(htlc) = screener().screen_with_records(&request, &context).0 else {
+        panic!("rejected")
+    };
+    assert_eq!((htlc.outgoing_amount_msat, htlc.incoming_amount_msat), (AMOUNT, Msat(AMOUNT.0 + 700)));
+    let covers = |base_msat| {
+        InboundFee { base_msat, rate_ppm: 0 }.is_covered(&front, AMOUNT, htlc.incoming_amount_msat)
+    };
+    assert!(covers(-300) && !covers(-299));
+}
+
+#[test]
 fn a_path_outlasts_its_invoice_but_expires() {
     let fixture = Fixture::new(AMOUNT, Some(FrontNodePolicy { scid: 7, ..policy() }), policy());
     let late = fixture.pay(HEIGHT + 144, SHADOW_BLOCKS).unwrap();
@@ -222,7 +250,10 @@ fn every_invalid_htlc_gets_the_same_failure_and_none_on_chain() {
         (HtlcRequest { payment_hash: vec![1_u8; 32].into(), ..valid() }, RejectCause::OnionHmac),
         (HtlcRequest { incoming_amount_msat: AMOUNT.0, ..valid() }, RejectCause::IncomingAmount),
         (HtlcRequest { outgoing_expiry: HEIGHT + 87, ..valid() }, RejectCause::IncomingExpiry),
-        (HtlcRequest { outgoing_amount_msat: AMOUNT.0 - 1, ..valid() }, RejectCause::OnionAmount),
+        (
+            HtlcRequest { incoming_amount_msat: AMOUNT.0 - 1, outgoing_amount_msat: AMOUNT.0 - 1, ..valid() },
+            RejectCause::OnionAmount,
+        ),
         (HtlcRequest { outgoing_expiry: HEIGHT - 1, ..valid() }, RejectCause::OnionExpiry),
         (with(whole(&cheaper)), RejectCause::SecretNotGenuine),
         (with(whole(&[])), RejectCause::SecretNotGenuine),

@@ -3,7 +3,7 @@
 use super::world::{AMOUNT, DecodedFailure, FEE, HEIGHT, OUTGOING_EXPIRY, PaymentFixture, incorrect_details};
 use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::machine::model::FrontNodePolicy;
-use mux_raft::types::Msat;
+use mux_raft::types::{Msat, PaymentSecret};
 use muxd::onion::payer::{PayloadBuilder, build_onion};
 use muxd::screen::{InterceptedHtlc, RejectCause, Screened, screen};
 use proptest::prelude::{Strategy, prop_oneof};
@@ -26,11 +26,9 @@ fn an_onion_expiry_above_the_outgoing_expiry_fails_with_final_incorrect_cltv_exp
 }
 
 #[test]
-fn an_incoming_amount_below_outgoing_and_fee_is_refused() {
+fn an_incoming_amount_below_the_outgoing_amount_is_refused() {
     let mut world = PaymentFixture::new();
     let expected = (RejectCause::IncomingAmount, incorrect_details(AMOUNT, HEIGHT));
-    world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 + FEE.0 - 1);
-    assert_eq!(world.reject(), expected);
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 - 1);
     assert_eq!(world.reject(), expected);
     // The onion claims the full amount, but the HTLC carries only 1 msat.
@@ -38,6 +36,19 @@ fn an_incoming_amount_below_outgoing_and_fee_is_refused() {
     assert_eq!(world.reject(), expected);
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 + FEE.0);
     world.accepted();
+}
+
+#[test]
+fn a_missing_fee_fails_with_final_incorrect_htlc_amount_only_if_the_secret_is_genuine() {
+    let mut world = PaymentFixture::new();
+    world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 + FEE.0 - 1);
+    let data = format!("{:016x}", AMOUNT.0);
+    assert_eq!(world.reject(), (RejectCause::IncomingAmount, DecodedFailure::VirtualNode { code: 19, data }));
+
+    let probe = PayloadBuilder::new(AMOUNT, OUTGOING_EXPIRY).payment_data(&PaymentSecret([7; 32]), AMOUNT);
+    let mut world = PaymentFixture::new().payload(probe.framed());
+    world.spoil_htlc = |htlc| htlc.incoming_amount_msat = AMOUNT;
+    assert_eq!(world.reject(), (RejectCause::SecretNotGenuine, incorrect_details(AMOUNT, HEIGHT)));
 }
 
 #[test]
@@ -85,7 +96,7 @@ fn amounts_that_overflow_are_refused() {
         htlc.outgoing_amount_msat = Msat(u64::MAX);
         htlc.incoming_amount_msat = Msat(u64::MAX);
     };
-    assert_eq!(world.reject(), (RejectCause::IncomingAmount, incorrect_details(Msat(u64::MAX), HEIGHT)));
+    assert_eq!(world.reject().0, RejectCause::IncomingAmount);
     world.policy.fee_ppm = 0;
     assert_eq!(world.reject().0, RejectCause::IncomingAmount);
 }

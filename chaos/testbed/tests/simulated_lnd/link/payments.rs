@@ -1,11 +1,11 @@
-//! Test HTLCs, and a screener that accepts them all. A payment is identified by the byte that fills its preimage.
+//! Test HTLCs, and a screener that checks only the base fee. A payment is identified by the byte that fills its preimage.
 
 use mux_proto::lndsim::v1::AddHtlcRequest;
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::{FailReason, FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret, Preimage};
-use muxd::screen::{Failure, FrontNodeCode, ScreenContext, Screened, Screener};
+use muxd::screen::{Failure, FrontNodeCode, RejectCause, ScreenContext, Screened, Screener};
 use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -51,7 +51,13 @@ impl Screener for TestScreener {
         scid == SCID
     }
 
-    fn screen(&self, request: &ForwardHtlcInterceptRequest, _: &ScreenContext) -> Screened {
+    fn screen(&self, request: &ForwardHtlcInterceptRequest, context: &ScreenContext) -> Screened {
+        if request.incoming_amount_msat
+            < request.outgoing_amount_msat + u64::from(context.policy.fee_base_msat)
+        {
+            let failure = Failure::Code(FrontNodeCode::InvalidOnionKey);
+            return Screened::Reject { failure, cause: RejectCause::IncomingAmount };
+        }
         let key = request.incoming_circuit_key.unwrap();
         let payment = (0..=u8::MAX).find(|payment| request.payment_hash == hash(*payment).0[..]).unwrap();
         Screened::Offer(Box::new(ProposedHtlc {

@@ -49,7 +49,9 @@ pub(super) fn of_rejection(cause: RejectCause) -> &'static str {
         C::NotFinal => "The onion asked the virtual node to forward the HTLC.",
         C::OnionAmount => "The HTLC carried less than its onion stated.",
         C::OnionExpiry => "The HTLC would have expired earlier than its onion stated.",
-        C::IncomingAmount => "The HTLC did not cover the amount and the fee in the route hint.",
+        C::IncomingAmount => {
+            "The HTLC did not cover the amount and the fee in the route hint, less the channel's inbound discount."
+        }
         C::IncomingExpiry => "The HTLC did not leave the CLTV delta of the route hint.",
         C::ZeroAmount => "The amount was zero.",
         C::Spontaneous => "The payer used keysend or AMP, which the cluster does not accept.",

@@ -1,5 +1,6 @@
 //! Processes intercepted HTLCs, from LND's delivery to the response.
 
+use super::discounts::is_fee_waived;
 use super::session::is_channel_known;
 use super::stream::{HtlcStage, OutstandingHtlc};
 use super::verification::StaleHtlcAction;
@@ -47,6 +48,10 @@ pub(crate) enum ScreenResult {
     Screened(Screened, CustomRecords),
     /// The HTLC is for a hold invoice, which this front node cannot carry.
     Barred,
+    /// The HTLC is valid, because its channel's inbound discount covers the missing part of the hint's fee.
+    Discounted(Box<ProposedHtlc>, CustomRecords),
+    /// The HTLC lacks a part of the hint's fee, and LND did not return its channel's policy in time.
+    DiscountUnknown,
 }
 
 /// Maximum number of HTLCs in all `OfferHtlcs` proposals in flight.
@@ -257,6 +262,9 @@ impl LinkCore {
             HtlcStage::NoSpace => {
                 self.advance_without_space(htlc, may_fail && (!in_doubt || is_late), state, now)
             }
+            HtlcStage::Discounted | HtlcStage::DiscountUnknown if !in_doubt || is_late => {
+                self.advance_discounted(htlc, may_fail, state, now);
+            }
             HtlcStage::Queued if may_fail && is_late => {
                 tracing::warn!(
                     circuit_key = %key, payment_hash = %entry.hash, in_doubt,
@@ -266,6 +274,8 @@ impl LinkCore {
             }
             HtlcStage::Rejected { .. }
             | HtlcStage::Barred
+            | HtlcStage::Discounted
+            | HtlcStage::DiscountUnknown
             | HtlcStage::Screening(_)
             | HtlcStage::Queued
             | HtlcStage::Proposed(_)
@@ -273,8 +283,8 @@ impl LinkCore {
         }
     }
 
-    fn screen(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
-        let number = self.fresh_id();
+    pub(super) fn screen(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
+        let (number, key) = (self.fresh_id(), self.key(htlc));
         let Some(entry) = self.stream.as_mut().and_then(|stream| stream.outstanding.get_mut(&htlc)) else {
             return;
         };
@@ -292,6 +302,7 @@ impl LinkCore {
             return;
         }
         let context = ScreenContext { policy: *policy, height };
+        let context = if is_fee_waived(&key, entry, state) { context.without_fee() } else { context };
         entry.stage = HtlcStage::Screening(number);
         let (request, span) = (Arc::clone(&entry.request), entry.span.clone());
         self.outputs.push_back(LinkOutput::Screen { number, htlc, request, context, span });
@@ -320,9 +331,15 @@ impl LinkCore {
             (entry.stage, entry.retry_at) = (HtlcStage::Held, now.saturating_add(LOOK_AGAIN_MS));
             return self.answer(htlc, ResponseAction::FailStale, state, now);
         }
+        let is_discounted = matches!(result, ScreenResult::Discounted(..));
         let (screened, records) = match result {
             ScreenResult::Archived(archived) => return self.answer_archived(htlc, &archived, state, now),
             ScreenResult::Screened(screened, records) => (screened, records),
+            ScreenResult::Discounted(proposal, records) => (Screened::Offer(proposal), records),
+            ScreenResult::DiscountUnknown => {
+                entry.stage = HtlcStage::DiscountUnknown;
+                return self.advance(htlc, state, now);
+            }
             ScreenResult::Barred if entry.on_chain => return self.forget(htlc),
             ScreenResult::Barred => {
                 tracing::warn!(payment_hash = %entry.hash, "refusing a part of a hold invoice at a Core Lightning node");
@@ -342,7 +359,12 @@ impl LinkCore {
                 if state.feature_level() >= level::PARTS && records.size() <= RECORD_BYTES_PER_ENTRY_MAX {
                     entry.records = records;
                 }
-                self.admit(htlc, state);
+                if is_discounted {
+                    entry.stage = HtlcStage::Discounted;
+                    self.advance(htlc, state, now);
+                } else {
+                    self.admit(htlc, state);
+                }
             }
         }
     }
@@ -583,7 +605,7 @@ pub(super) fn recorded_proposal(known: &Htlc, request: &HtlcRequest, state: &Sta
         secret: invoice.secret.clone(),
         terms: invoice.terms,
         total_msat: set.total_msat,
-        outgoing_amount_msat: Msat(request.outgoing_amount_msat),
+        outgoing_amount_msat: known.outgoing_amount_msat,
         incoming_amount_msat: Msat(request.incoming_amount_msat),
         outgoing_expiry: request.outgoing_expiry,
         incoming_expiry: request.incoming_expiry,

@@ -101,6 +101,10 @@ pub(super) enum HtlcStage {
     Barred,
     /// The first part of a payment for which the cluster has no disk space, and waiting to be failed back.
     NoSpace,
+    /// Valid with its channel's inbound discount, and waiting for the proof that it is no replay.
+    Discounted,
+    /// Valid only with an inbound discount that could not be read, and waiting to be failed back.
+    DiscountUnknown,
     /// Queued for the next `OfferHtlcs` proposal.
     Queued,
     /// Part of the proposal with this id.

@@ -1,6 +1,7 @@
 //! Tests of the link core's invariants against the real state machine.
 
 mod answering;
+mod discounts;
 mod finals;
 mod forwards;
 mod rescue;
@@ -131,6 +132,14 @@ fn foreign(index: u64) -> HtlcRequest {
     HtlcRequest { outgoing_requested_chan_id: FOREIGN_SCID, ..request(1, index, 1) }
 }
 
+/// The result of the discount lookup for an HTLC that lacks the hint's fee.
+#[derive(Clone, Copy)]
+enum Discount {
+    Covers,
+    TooSmall,
+    Unknown,
+}
+
 /// A link core with a real state machine. Outputs are executed immediately, unless a `keep_*` flag holds them back.
 struct CoreFixture {
     log: LocalConsensus,
@@ -150,6 +159,7 @@ struct CoreFixture {
     proposed: Vec<Command>,
     /// The custom records in every onion.
     records: CustomRecords,
+    discount: Discount,
     /// The lookup result for each HTLC index. HTLCs without an entry are pending.
     looked_up: BTreeMap<u64, HtlcStatus>,
     /// Indexes of additional HTLCs that LND lists as pending.
@@ -193,6 +203,7 @@ impl CoreFixture {
             round_trips: Vec::new(),
             proposed: Vec::new(),
             records: CustomRecords::default(),
+            discount: Discount::Covers,
             looked_up: BTreeMap::new(),
             others_pending: BTreeSet::new(),
             keep_look_ups: false,
@@ -312,10 +323,7 @@ impl CoreFixture {
                     let tip = cell.read(|state| *state.archive_tip());
                     let result = match cell.archive().invoice_of(&tip, &key).unwrap() {
                         Some(archived) => ScreenResult::Archived(Box::new(archived)),
-                        None => ScreenResult::Screened(
-                            self.screener.screen(&request, &context),
-                            self.records.clone(),
-                        ),
+                        None => self.screen(&request, &context),
                     };
                     self.tell(|core, state, now| core.screened(vec![(number, htlc, result)], state, now));
                 }
@@ -325,6 +333,23 @@ impl CoreFixture {
                 }
                 LinkOutput::ForceClose { chan_id, .. } => self.closed_channels.push(chan_id),
             }
+        }
+    }
+
+    /// Validates an HTLC. No test HTLC pays a fee, so it needs a discount if the policy has one.
+    fn screen(&self, request: &HtlcRequest, context: &ScreenContext) -> ScreenResult {
+        let records = self.records.clone();
+        match self.screener.screen(request, context) {
+            Screened::Offer(proposal) if context.policy.fee_base_msat > 0 => match self.discount {
+                Discount::Covers => ScreenResult::Discounted(proposal, records),
+                Discount::TooSmall => {
+                    let (failure, cause) =
+                        (Failure::Message(Box::new([0; 292])), RejectCause::IncomingAmount);
+                    ScreenResult::Screened(Screened::Reject { failure, cause }, records)
+                }
+                Discount::Unknown => ScreenResult::DiscountUnknown,
+            },
+            screened => ScreenResult::Screened(screened, records),
         }
     }
 

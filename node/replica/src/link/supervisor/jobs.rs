@@ -4,6 +4,7 @@
 use super::answers;
 use crate::link::core::{EndangeredHtlc, HtlcId, HtlcResponse, LookupResult, ScreenResult};
 use crate::link::journal::ReceiptSource;
+use crate::link::lnd_calls::discounts::{DiscountLookups, UnderpaidHtlc};
 use crate::link::lnd_calls::lookup;
 use crate::link::lnd_calls::rescue;
 use crate::link::spans;
@@ -21,7 +22,7 @@ use muxd_front_node::LndClient;
 use muxd_front_node::stream::AnswerSender;
 use muxd_lightning::htlc::{HtlcRequest, Resolution};
 use muxd_lightning::screen::Screened;
-use muxd_lightning::screen::{HtlcScreener, ScreenContext};
+use muxd_lightning::screen::{HtlcScreener, RejectCause, ScreenContext};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -90,6 +91,14 @@ pub(super) struct ScreenJob {
     pub(super) span: Span,
 }
 
+/// The results of a batch of [`ScreenJob`]s, by job number and HTLC.
+#[derive(Default)]
+struct ScreenedBatch {
+    done: Vec<(u64, HtlcId, ScreenResult)>,
+    /// The HTLCs whose validation needs their channel's inbound discount.
+    underpaid: Vec<(u64, HtlcId, UnderpaidHtlc)>,
+}
+
 /// Starts background jobs. Each job has a timeout, and its result is discarded if the link has stopped.
 pub(super) struct JobSpawner {
     pub(super) consensus: Arc<dyn Consensus>,
@@ -101,6 +110,7 @@ pub(super) struct JobSpawner {
     /// The checks of the current connection and macaroon, which retry until LND responds.
     pub(super) permission_checks: JoinSet<()>,
     pub(super) receipts: ReceiptSource,
+    pub(super) discounts: DiscountLookups,
 }
 
 impl JobSpawner {
@@ -225,7 +235,14 @@ impl JobSpawner {
     }
 
     /// Validates HTLCs on a blocking thread. It checks the archive first, because a recorded decision takes precedence.
-    pub(super) fn screen(&self, node: (NodePubkey, BackendProperties), jobs: Vec<ScreenJob>) {
+    /// An HTLC that needs a discount gets a task of its own, so that it delays no other.
+    pub(super) fn screen(
+        &self,
+        node: (NodePubkey, BackendProperties),
+        client: Option<LndClient>,
+        jobs: Vec<ScreenJob>,
+    ) {
+        let discounts = self.discounts.clone();
         let (screener, consensus) = (Arc::clone(&self.screener), Arc::clone(&self.consensus));
         let (blocking, events) = (self.blocking.clone(), self.events.clone());
         task::spawn(async move {
@@ -233,10 +250,18 @@ impl JobSpawner {
                 .run(BlockingWork::Screen, move || screen_all(node, jobs, &*screener, &*consensus))
                 .await;
             // If the job panicked, its HTLCs get no response. LND replays them on the next stream.
-            if let Ok(done) = screening {
-                fault::point("offer.screened");
-                // Sending fails only if the link has stopped.
-                let _ = events.send(JobResult::Screened(done)).await;
+            let Ok(ScreenedBatch { done, underpaid }) = screening else { return };
+            fault::point("offer.screened");
+            // Sending fails only if the link has stopped.
+            let _ = events.send(JobResult::Screened(done)).await;
+            // Without a connection, the stream is about to end and no lookup is needed.
+            let Some(client) = client else { return };
+            for (number, htlc, underpaid) in underpaid {
+                let (discounts, client, events) = (discounts.clone(), client.clone(), events.clone());
+                task::spawn(async move {
+                    let result = discounts.check(&client, node.0, underpaid).await;
+                    let _ = events.send(JobResult::Screened(vec![(number, htlc, result)])).await;
+                });
             }
         });
     }
@@ -304,18 +329,29 @@ fn screen_all(
     jobs: Vec<ScreenJob>,
     screener: &dyn HtlcScreener,
     consensus: &dyn Consensus,
-) -> Vec<(u64, HtlcId, ScreenResult)> {
-    let mut done = Vec::with_capacity(jobs.len());
+) -> ScreenedBatch {
+    let mut batch = ScreenedBatch::default();
     for ScreenJob { number, htlc, request, context, span } in jobs {
         let screening = tracing::debug_span!(parent: &span, "screen");
         let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
         let cell = consensus.state();
         let tip = cell.read(|state| *state.archive_tip());
+        // The rejection of an HTLC that is valid without the fee. The result is then that of the second validation.
+        let mut rejection = None;
         let result = cell.archive().invoice_of(&tip, &key).and_then(|archived| {
             if let Some(archived) = archived {
                 return Ok(ScreenResult::Archived(Box::new(archived)));
             }
-            let (screened, records) = screening.in_scope(|| screener.screen_with_records(&request, &context));
+            let screen = |context: ScreenContext| {
+                screening.in_scope(|| screener.screen_with_records(&request, &context))
+            };
+            let (mut screened, mut records) = screen(context);
+            if matches!(screened, Screened::Reject { cause: RejectCause::IncomingAmount, .. })
+                && let (valid @ Screened::Offer(_), its_records) = screen(context.without_fee())
+            {
+                rejection = Some(std::mem::replace(&mut screened, valid));
+                records = its_records;
+            }
             // An invoice whose preimage the application supplied has the same terms as a hold invoice.
             if let Screened::Offer(part) = &screened
                 && part.terms.kind == InvoiceKind::Hold
@@ -326,17 +362,19 @@ fn screen_all(
             }
             Ok(ScreenResult::Screened(screened, records))
         });
-        let result = match result {
-            Ok(result) => result,
-            // An archive error stops the replica. Until then, it is safe not to respond.
-            Err(error) => {
-                tracing::error!(circuit_key = %key, %error, "cannot read the decision for an HTLC from the archive");
-                continue;
+        match (result, rejection) {
+            (Ok(ScreenResult::Screened(Screened::Offer(proposal), records)), Some(rejection)) => {
+                let underpaid = UnderpaidHtlc { proposal, records, policy: context.policy, rejection };
+                batch.underpaid.push((number, htlc, underpaid));
             }
-        };
-        done.push((number, htlc, result));
+            (Ok(result), _) => batch.done.push((number, htlc, result)),
+            // An archive error stops the replica. Until then, it is safe not to respond.
+            (Err(error), _) => {
+                tracing::error!(circuit_key = %key, %error, "cannot read the decision for an HTLC from the archive");
+            }
+        }
     }
-    done
+    batch
 }
 
 async fn passes(consensus: &dyn Consensus) -> bool {

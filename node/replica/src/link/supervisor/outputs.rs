@@ -67,7 +67,7 @@ impl Supervisor {
             }
         }
         if !screen.is_empty() {
-            self.jobs.screen((self.parts.front.node, self.core.backend), screen);
+            self.jobs.screen((self.parts.front.node, self.core.backend), self.client.clone(), screen);
         }
     }
 

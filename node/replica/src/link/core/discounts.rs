@@ -1,0 +1,52 @@
+//! Handles HTLCs that lack a part of the hint's fee, and so depend on their channel's inbound discount.
+//!
+//! Unlike the other checks, that one can give another result later, and the Raft log does not record a rejection. If a
+//! replay were accepted while LND still has the earlier FAIL, the cluster would count an HTLC that its payer gets back.
+//! Only a first delivery therefore gets the discount. A possible replay is failed with `mpp_timeout`, and its payer
+//! retries.
+
+use super::intercepted::is_lost_log_over;
+use super::stream::{HtlcStage, OutstandingHtlc};
+use super::{HtlcId, LinkCore, MonotonicMs, ResponseAction};
+use mux_raft::machine::State;
+use mux_raft::machine::model::FailReason;
+use mux_raft::types::CircuitKey;
+
+/// Returns whether the HTLC is validated without the hint's fee, so that a changed discount cannot reject it. Either
+/// it has passed that check before, or it is on chain: LND has then dropped the channel's policy, and the state machine
+/// accepts the HTLC only for a payment from before a restore.
+pub(super) fn is_fee_waived(key: &CircuitKey, entry: &OutstandingHtlc, state: &State) -> bool {
+    entry.proposed || entry.on_chain || state.htlc(key).is_some()
+}
+
+impl LinkCore {
+    /// Takes the next step for an HTLC whose discount covers the missing fee, or could not be read. The caller waits
+    /// until LND has confirmed the HTLC, which also shows whether it is new.
+    pub(super) fn advance_discounted(
+        &mut self,
+        htlc: HtlcId,
+        may_fail: bool,
+        state: &State,
+        now: MonotonicMs,
+    ) {
+        let Some(entry) = self.stream.as_ref().and_then(|stream| stream.outstanding.get(&htlc)) else {
+            return;
+        };
+        let (is_covered, is_new) = (entry.stage == HtlcStage::Discounted, self.is_new(htlc, entry.is_first));
+        // The cluster before a restore may have accepted the HTLC, so only the Raft log may fail it.
+        let may_be_accepted = !is_new && !is_lost_log_over(state);
+        if is_covered && (is_new || may_be_accepted) {
+            self.admit(htlc, state);
+        } else if may_be_accepted {
+            self.screen(htlc, state, now);
+        } else if may_fail {
+            let reason =
+                if is_covered { "it may be a replay" } else { "LND did not return its channel's policy" };
+            tracing::warn!(
+                circuit_key = %self.key(htlc), payment_hash = %entry.hash, reason,
+                "failing an HTLC back: cannot confirm its inbound discount"
+            );
+            self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
+        }
+    }
+}
