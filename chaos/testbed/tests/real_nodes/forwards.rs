@@ -44,12 +44,26 @@ struct PolicyUpdate {
 struct InboundFee {
     #[prost(int32, tag = "1")]
     base_fee_msat: i32,
+    #[prost(int32, tag = "2")]
+    fee_rate_ppm: i32,
 }
 
 /// Repeats a call until LND accepts it.
 async fn call<T: Message + Default + Clone + 'static>(lnd: &Lnd, method: &'static str, request: T) {
     let accepted = || async { lnd.client.call::<T, rpc::EmptyMessage>(method, request.clone()).await.ok() };
     wait_until(method, accepted).await;
+}
+
+/// Gives all of a node's channels this inbound fee, and no outbound fee.
+pub(super) async fn give_discount(lnd: &Lnd, base_fee_msat: i32, fee_rate_ppm: i32) {
+    let policy = PolicyUpdate {
+        global: true,
+        time_lock_delta: 80,
+        min_htlc_msat: 1,
+        min_htlc_msat_specified: true,
+        inbound_fee: Some(InboundFee { base_fee_msat, fee_rate_ppm }),
+    };
+    call(lnd, "/lnrpc.Lightning/UpdateChannelPolicy", policy).await;
 }
 
 struct ForwardingTest {
@@ -67,15 +81,8 @@ impl ForwardingTest {
         let liquidity = AddInvoiceRequest { amount_msat: 300_000_000, ..AddInvoiceRequest::default() };
         let invoice = network.clients()[0].add_invoice(liquidity).await.unwrap();
         assert!(network.payers[1].client.pay(SendPayment::to(&invoice)).await.unwrap().succeeded());
-        let policy = PolicyUpdate {
-            global: true,
-            time_lock_delta: 80,
-            min_htlc_msat: 1,
-            min_htlc_msat_specified: true,
-            inbound_fee: Some(InboundFee { base_fee_msat: -10_000_000 }),
-        };
         for lnd in [&network.fronts[0], &network.payers[0]] {
-            call(lnd, "/lnrpc.Lightning/UpdateChannelPolicy", policy.clone()).await;
+            give_discount(lnd, -10_000_000, 0).await;
         }
         let mut route = Self { network, firewall: None, forwarded: 0 };
         route.enable_trace().await;

@@ -11,6 +11,7 @@ mod circuitbreaker;
 mod cln_node;
 mod differential;
 mod disaster;
+mod discounts;
 mod failover;
 mod firewall;
 mod firewall_bursts;
@@ -119,11 +120,18 @@ impl Network {
 
     /// Starts a payer with a zero-conf channel to an LND front node that has a proxy.
     pub async fn with_zero_conf_channel(backend: Backend) -> Self {
+        let mut network = Box::pin(Self::open_zero_conf_channel(backend, &[])).await;
+        network.add_front_nodes(true).await;
+        network
+    }
+
+    /// Starts those two nodes with these additional flags, and a cluster that has no front nodes yet.
+    async fn open_zero_conf_channel(backend: Backend, flags: &[&str]) -> Self {
         const ZERO_CONF: &[&str] = &["--protocol.option-scid-alias", "--protocol.zero-conf"];
         const ANCHORS: i32 = 3;
-        let payer_flags = [PAYER, ZERO_CONF].concat();
-        let mut network =
-            Self::without_channels(backend, (&["payer"], &payer_flags), (&["alice"], ZERO_CONF)).await;
+        let (payer_flags, front_flags) = ([PAYER, ZERO_CONF, flags].concat(), [ZERO_CONF, flags].concat());
+        let network =
+            Self::without_channels(backend, (&["payer"], &payer_flags), (&["alice"], &front_flags)).await;
         let (payer, front) = (&network.payers[0], &network.fronts[0]);
         let public = rpc::OpenChannel::to(&front.pubkey, CAPACITY);
         let open = rpc::OpenChannel { zero_conf: true, commitment_type: ANCHORS, ..public };
@@ -133,7 +141,6 @@ impl Network {
         }
         assert!(front.channel_with(payer).await.zero_conf);
         payer.channel_with(front).await;
-        network.add_front_nodes(true).await;
         network
     }
 
