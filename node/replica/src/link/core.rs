@@ -15,6 +15,7 @@
 //! * An HTLC that may have been failed before gets no inbound discount.
 //! * On-chain HTLCs are settled or get no response.
 //! * An HTLC that is no longer pending is neither proposed nor resumed, even if LND replays it.
+//! * An HTLC that this link has failed back without a decision in the Raft log is failed again if LND replays it.
 //! * Forwards are resumed without waiting for a quorum, session or barrier. On-chain forwards get no response.
 //! * A forward that may be a replay only gets a guarded resume.
 //! * A stream is opened before the Raft log records its session. Until then, our HTLCs only get recorded decisions.
@@ -32,6 +33,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod undelivered;
+mod unrecorded_failures;
 mod verification;
 
 use finals::ResolutionQueue;
@@ -51,6 +53,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use stream::StreamState;
 use tracing::Span;
+use unrecorded_failures::UnrecordedFailures;
 pub(crate) use verification::{HtlcStatus, LookupResult};
 
 /// Milliseconds of a monotonic clock. Only differences are meaningful.
@@ -85,6 +88,7 @@ pub(crate) struct LinkCore {
     proposals: BTreeMap<u64, PendingProposal>,
     next_id: u64,
     finals: ResolutionQueue,
+    unrecorded_failures: UnrecordedFailures,
     rescue: RescueState,
     stall: ProcessStallDetector,
     tip: Option<ChainTip>,
@@ -130,6 +134,7 @@ impl LinkCore {
             proposals: BTreeMap::new(),
             next_id: 1,
             finals: ResolutionQueue::default(),
+            unrecorded_failures: UnrecordedFailures::new(),
             rescue: RescueState::default(),
             stall: ProcessStallDetector::default(),
             tip: None,
@@ -236,7 +241,10 @@ impl LinkCore {
 
     /// Records the node's freshly confirmed chain tip. `None` means that the node has not confirmed it recently.
     pub(crate) fn tip(&mut self, tip: Option<ChainTip>, state: &State, now: MonotonicMs) {
-        self.report_due |= tip.is_some() && tip != self.tip;
+        if let Some(new) = tip.filter(|_| tip != self.tip) {
+            self.report_due = true;
+            self.forget_expired_failures(new.height);
+        }
         self.tip = tip;
         self.pump(state, now);
     }

@@ -11,7 +11,8 @@ fn is_refused(entry: &OutstandingHtlc, state: &State) -> bool {
 }
 
 impl LinkCore {
-    /// Queues a validated HTLC for the Raft log, unless it begins a payment that the cluster refuses.
+    /// Queues a validated HTLC for the Raft log, unless it was failed back before or begins a payment that the cluster
+    /// refuses.
     pub(super) fn admit(&mut self, htlc: HtlcId, state: &State) {
         let Some(entry) = self.stream.as_ref().and_then(|stream| stream.outstanding.get(&htlc)) else {
             return;
@@ -21,8 +22,10 @@ impl LinkCore {
             && !entry.on_chain
             && !entry.proposed
             && (self.is_new(htlc, entry.is_first) || is_lost_log_over(state));
+        let was_failed = self.was_failed(htlc, state) && !entry.on_chain && !entry.proposed;
         let Some(stream) = &mut self.stream else { return };
         match stream.outstanding.get_mut(&htlc) {
+            Some(entry) if was_failed => entry.stage = HtlcStage::FailedBefore,
             Some(entry) if is_refused => entry.stage = HtlcStage::NoSpace,
             _ => stream.enqueue(htlc),
         }

@@ -255,6 +255,9 @@ impl LinkCore {
                 let action = ResponseAction::Reject { failure: failure.clone(), cause: *cause };
                 self.answer(htlc, action, state, now);
             }
+            HtlcStage::FailedBefore if may_fail && (!in_doubt || is_late) => {
+                self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
+            }
             HtlcStage::Barred if may_fail && now.saturating_sub(entry.since) >= TEMPORARY_AFTER_MS => {
                 let reason = FailReason::Temporary { cause: TemporaryCause::GateClosed };
                 self.answer(htlc, ResponseAction::Fail(reason), state, now);
@@ -278,6 +281,7 @@ impl LinkCore {
             | HtlcStage::DiscountUnknown
             | HtlcStage::Screening(_)
             | HtlcStage::Queued
+            | HtlcStage::FailedBefore
             | HtlcStage::Proposed(_)
             | HtlcStage::Held => {}
         }
@@ -442,6 +446,9 @@ impl LinkCore {
         stream.unverified.remove(&htlc);
         if matches!(action, ResponseAction::Settle { .. } | ResponseAction::Fail(_)) {
             stream.answered.insert(htlc);
+        }
+        if !entry.is_gone && matches!(action, ResponseAction::Fail(_) | ResponseAction::Reject { .. }) {
+            self.remember_failure(htlc, entry.request.incoming_expiry, state);
         }
         let waited_ms = now.saturating_sub(entry.since);
         let OutstandingHtlc { request, span, .. } = entry;

@@ -107,6 +107,8 @@ pub(super) enum HtlcStage {
     DiscountUnknown,
     /// Queued for the next `OfferHtlcs` proposal.
     Queued,
+    /// A replay of an HTLC that this link has failed back, and waiting to be failed back again.
+    FailedBefore,
     /// Part of the proposal with this id.
     Proposed(u64),
     /// Waiting for a decision, normally after being recorded in the current session.

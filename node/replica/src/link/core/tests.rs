@@ -6,6 +6,7 @@ mod finals;
 mod forwards;
 mod rescue;
 mod sessions;
+mod unrecorded_failures;
 mod verification;
 
 use super::rescue::RescueRemedy;
