@@ -24,9 +24,11 @@
 mod discounts;
 mod disk_space;
 mod finals;
+mod htlc_proposals;
 mod intercepted;
 mod output;
 mod rescue;
+mod screening;
 mod session;
 mod stall;
 mod stream;
@@ -37,7 +39,6 @@ mod unrecorded_failures;
 mod verification;
 
 use finals::ResolutionQueue;
-pub(crate) use intercepted::ScreenResult;
 use mux_raft::consensus::{Committed, ProposeError};
 use mux_raft::machine::command::ChainTip;
 use mux_raft::machine::{Command, RequestId, State};
@@ -48,6 +49,7 @@ use muxd_lightning::screen::HtlcScreener;
 pub(crate) use output::{HtlcResponse, LinkOutput, ResponseAction};
 pub(crate) use rescue::EndangeredHtlc;
 use rescue::RescueState;
+pub(crate) use screening::ScreenResult;
 use stall::ProcessStallDetector;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Proposes the final resolutions of HTLCs, from LND's events and lookups, to the Raft log.
 
-use super::intercepted::recorded_proposal;
+use super::htlc_proposals::recorded_proposal;
 use super::{HtlcId, LinkCore, MonotonicMs, PendingProposal, RETRY_MS};
 use mux_raft::machine::command::{FINALS_PER_ENTRY_MAX, FinalOutcome, HtlcFinal};
 use mux_raft::machine::model::{FinalState, Htlc, Verdict};

@@ -1,6 +1,6 @@
 //! Manages the link's session: proposes `LinkUp`, `LinkReport` and `LinkDown`, and detects the loss of the session.
 
-use super::intercepted::HTLCS_IN_FLIGHT_MAX;
+use super::htlc_proposals::HTLCS_IN_FLIGHT_MAX;
 use super::stream::{ActiveSession, HtlcStage};
 use super::{HtlcId, LinkCore, LinkOutput, MonotonicMs, PendingProposal, REJECTED_RETRY_MS};
 use mux_raft::consensus::Committed;
