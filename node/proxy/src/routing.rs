@@ -134,6 +134,9 @@ pub(super) struct HtlcRouter {
     has_cluster: bool,
     clients: BTreeMap<ClientId, ClientRole>,
     htlcs: BTreeMap<HtlcId, HeldHtlc>,
+    /// The auto-fail heights of the cluster's HTLCs that the proxy has failed back by itself on this stream. A later
+    /// stream cannot rely on them: LND may have lost the FAIL, and another proxy may have shown the HTLC to a replica.
+    failed_back: BTreeMap<HtlcId, u32>,
     tracker: NewHtlcTracker,
     list_query: ChannelListQueryState,
     failure_guard: HarmfulFailDetector,
@@ -174,6 +177,7 @@ impl HtlcRouter {
             }
         }
         std::mem::take(&mut self.htlcs).into_keys().for_each(|key| self.firewall.withdraw(key));
+        self.failed_back.clear();
         self.revoked.clear();
         self.fenced.clear();
         (self.tracker, self.list_query) =
@@ -183,6 +187,7 @@ impl HtlcRouter {
     pub(super) fn block(&mut self, height: u32) {
         self.height = height;
         self.firewall.set_height(height);
+        self.failed_back.retain(|_, end| *end > height);
         let is_over = |htlc: &HeldHtlc| {
             let end =
                 if htlc.is_on_chain { htlc.request.incoming_expiry } else { auto_fail_height(&htlc.request) };
@@ -240,6 +245,14 @@ impl HtlcRouter {
     pub(super) fn intercepted(&mut self, now: Duration, request: SharedRequest) {
         let Some(key) = request.id else { return };
         let is_on_chain = is_on_chain(request.auto_fail_height, request.incoming_expiry);
+        if !is_on_chain && let Some(end) = self.failed_back.get(&key) {
+            // LND replays an HTLC if its peer reconnects just as the FAIL arrives. A replica would count that replay.
+            if self.height.saturating_add(LATE_BLOCKS) < *end {
+                self.failure_guard.sent(now, key);
+                self.outputs.push(RouterOutput::Answer(Resolution::new(key, HtlcAction::Fail(None))));
+            }
+            return;
+        }
         let is_ours = self.has_cluster
             && is_virtual_scid(request.outgoing_requested_chan_id)
             && !planted(Mutant::ProxyShowsOurs);
@@ -318,8 +331,11 @@ impl HtlcRouter {
                 self.advance(now, key, HtlcChanges::default());
             } else {
                 // Fail the HTLC back the way LND does while its interceptor slot is empty.
-                let answer = Resolution::new(key, HtlcAction::Fail(None));
-                self.refuse(now, key, answer);
+                let end = self.htlcs.get(&key).map_or(0, |htlc| auto_fail_height(&htlc.request));
+                self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None)));
+                if !self.htlcs.contains_key(&key) {
+                    self.failed_back.insert(key, end);
+                }
             }
         }
         for key in timed_out {

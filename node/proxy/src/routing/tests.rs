@@ -525,6 +525,17 @@ fn a_new_htlc_that_no_replica_has_received_is_failed_back_after_two_minutes() {
 }
 
 #[test]
+fn the_replay_of_an_htlc_that_the_proxy_failed_back_is_failed_again_and_reaches_no_replica() {
+    let mut rig = RouterFixture::up();
+    rig.deliver(ours(1));
+    assert_eq!(rig.pass(FAIL_BACK_AFTER), [Lnd(1, Fail)]);
+    rig.connect(ClientRole::Replica { claim: 1 });
+    assert_eq!(rig.deliver(ours(1)), [Lnd(1, Fail)]);
+    rig.router.block(EXPIRY);
+    assert!(rig.router.failed_back.is_empty());
+}
+
+#[test]
 fn an_invalid_response_closes_only_that_clients_stream_with_lnds_error_text() {
     let wrong = |answer: Result<Resolution, Status>| {
         let mut rig = RouterFixture::up();
