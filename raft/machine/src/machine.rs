@@ -19,6 +19,7 @@
 //!
 //! * `ReceivingHandler` and `SetView` (`receiving`): invoices and HTLC sets, including their [`parts`] and the
 //!   reconciliation after a restore ([`restoring`]). These rules call each other, so they share one handler.
+//! * `Refusals` (`refusals`): the HTLCs that links gave up without proposing them.
 //! * `SendingHandler` ([`sending`]): outgoing payments and budgets.
 //! * `FrontNodeHandler` and `FrontNodeView` (`front_nodes`, `links`, `channels`): front nodes, their link owners and
 //!   sessions, and their channels. `HeightView` (`heights`): which block height applies.
@@ -80,6 +81,8 @@ mod readers;
 pub mod receipt;
 mod receiving;
 pub mod recovery;
+#[doc(hidden)]
+pub mod refusals;
 pub mod reply;
 mod requests;
 pub mod restoring;

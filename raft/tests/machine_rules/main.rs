@@ -31,6 +31,7 @@ mod payment;
 mod preconditions;
 mod pruning;
 mod recovery;
+mod refusals;
 mod restoring;
 mod retention;
 mod sending;

@@ -12,10 +12,9 @@
 //! * None of our HTLCs gets a response before the read barrier passes, except for SETTLEs on a degraded stream.
 //! * An HTLC is failed without a decision in the Raft log only if there is a quorum, its circuit key has been absent
 //!   from the state since this session started, and it was never proposed from this stream.
-//! * An HTLC that may have been failed before gets no inbound discount.
+//! * If the cause of such a failure can pass, the Raft log first records that the HTLC is refused.
 //! * On-chain HTLCs are settled or get no response.
 //! * An HTLC that is no longer pending is neither proposed nor resumed, even if LND replays it.
-//! * An HTLC that this link has failed back without a decision in the Raft log is failed again if LND replays it.
 //! * Forwards are resumed without waiting for a quorum, session or barrier. On-chain forwards get no response.
 //! * A forward that may be a replay only gets a guarded resume.
 //! * A stream is opened before the Raft log records its session. Until then, our HTLCs only get recorded decisions.
@@ -27,6 +26,7 @@ mod finals;
 mod htlc_proposals;
 mod intercepted;
 mod output;
+mod refusals;
 mod rescue;
 mod screening;
 mod session;
@@ -35,7 +35,6 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod undelivered;
-mod unrecorded_failures;
 mod verification;
 
 use finals::ResolutionQueue;
@@ -55,7 +54,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use stream::StreamState;
 use tracing::Span;
-use unrecorded_failures::UnrecordedFailures;
 pub(crate) use verification::{HtlcStatus, LookupResult};
 
 /// Milliseconds of a monotonic clock. Only differences are meaningful.
@@ -90,7 +88,6 @@ pub(crate) struct LinkCore {
     proposals: BTreeMap<u64, PendingProposal>,
     next_id: u64,
     finals: ResolutionQueue,
-    unrecorded_failures: UnrecordedFailures,
     rescue: RescueState,
     stall: ProcessStallDetector,
     tip: Option<ChainTip>,
@@ -136,7 +133,6 @@ impl LinkCore {
             proposals: BTreeMap::new(),
             next_id: 1,
             finals: ResolutionQueue::default(),
-            unrecorded_failures: UnrecordedFailures::new(),
             rescue: RescueState::default(),
             stall: ProcessStallDetector::default(),
             tip: None,
@@ -243,10 +239,7 @@ impl LinkCore {
 
     /// Records the node's freshly confirmed chain tip. `None` means that the node has not confirmed it recently.
     pub(crate) fn tip(&mut self, tip: Option<ChainTip>, state: &State, now: MonotonicMs) {
-        if let Some(new) = tip.filter(|_| tip != self.tip) {
-            self.report_due = true;
-            self.forget_expired_failures(new.height);
-        }
+        self.report_due |= tip.is_some() && tip != self.tip;
         self.tip = tip;
         self.pump(state, now);
     }

@@ -231,13 +231,16 @@ impl State {
             }
             _ => self.execute(step, command),
         };
-        if let Some(CommandExtension { offer_payments, sent_msat: _ }) = extension
+        if let Some(CommandExtension { offer_payments, sent_msat: _, refusals }) = extension
             && !matches!(reply, Reply::Rejected(_))
         {
             for (htlc, payment) in command.htlcs().iter().zip(offer_payments) {
                 if let Some(payment) = payment {
                     self.receiving(step).record_offer_payment(htlc, payment);
                 }
+            }
+            if let Command::LinkReport { node, .. } = command {
+                self.refuse_htlcs(step, *node, refusals);
             }
         }
         reply
@@ -350,6 +353,7 @@ impl State {
         if matches!(command, Command::Tick | Command::LinkReport { .. }) {
             self.receiving(step).accept_deferred_sets();
             self.receiving(step).forget_pending();
+            self.forget_refusals();
         }
         let scope = match command {
             Command::Tick | Command::Configure(_) => SetsToRecheck::All,

@@ -24,6 +24,7 @@ use super::level;
 use super::offers::OfferPayment;
 use super::pruning::PruningProgress;
 use super::recovery::Lineage;
+use super::refusals::{Refusals, RefusedHtlc};
 use super::shares::Shares;
 use crate::types::{ApplicationId, Msat};
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,8 @@ tagged_struct! {
         2 => pub offer_payments: Vec<Option<OfferPayment>>,
         /// For the successful end of an outgoing payment: what the payee received, unless that is the payment's amount.
         30 => pub sent_msat: Option<Msat>,
+        /// For a link report: the HTLCs that the link is about to give up without proposing them.
+        50 => pub refusals: Vec<RefusedHtlc>,
     }
 }
 
@@ -63,6 +66,7 @@ tagged_struct! {
         12 => pub(super) definition: DefinitionRecords,
         14 => pub(super) credential_key: KeyPhase,
         40 => pub(super) ledger: Ledger,
+        50 => pub(super) refusals: Refusals,
     }
 }
 
@@ -105,7 +109,7 @@ impl ExtendedCommand {
     /// Returns the highest feature level that the base command or a field of the extension needs.
     pub(super) fn level(&self) -> u16 {
         // Every field is named, so that a new one does not compile until it has a level.
-        let CommandExtension { offer_payments: _, sent_msat: _ } = &self.extension;
+        let CommandExtension { offer_payments: _, sent_msat: _, refusals: _ } = &self.extension;
         self.base.level().max(level::EXTENSIONS)
     }
 }

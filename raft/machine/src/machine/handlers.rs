@@ -108,6 +108,7 @@ impl State {
             recalled: &self.recalled,
             channels: &self.channels,
             slots: &self.slots,
+            refusals: &self.refusals,
             applications: &self.applications,
             ownership: &mut self.ownership,
             core: &mut self.core,

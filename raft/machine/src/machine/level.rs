@@ -18,7 +18,7 @@
 //! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
-//! | 13 | 0.9.0 | a reserve of disk space; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
+//! | 13 | 0.9.0 | a reserve of disk space; refused HTLCs; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
 
 use super::applications::ApplicationCommand;
 use super::command::{COMMAND_FORMAT, Command};
@@ -94,6 +94,9 @@ pub const OFFERS: u16 = 12;
 
 /// The feature level from which the cluster keeps a reserve of disk space: see [`super::disk_space`].
 pub const DISK_SPACE: u16 = 13;
+
+/// The feature level from which the state holds the HTLCs that links gave up without proposing them: see `refusals`.
+pub const REFUSALS: u16 = 13;
 
 /// The feature level from which the state records corrections of the time: see [`super::clock`].
 pub const CLOCK: u16 = 13;

@@ -39,6 +39,7 @@ use super::offers::OfferBook;
 use super::ownership::Ownership;
 use super::parts::Part;
 use super::recovery::Recovery;
+use super::refusals::Refusals;
 use super::state::{StateSinceLevel1, StateSinceLevel2};
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
 use channel_share::ChannelSlots;
@@ -52,6 +53,7 @@ pub(super) struct ReceivingHandler<'a> {
     pub(super) recalled: &'a LoadedRecords,
     pub(super) channels: &'a ChannelsByNode,
     pub(super) slots: &'a ChannelSlots,
+    pub(super) refusals: &'a Refusals,
     pub(super) applications: &'a Applications,
     pub(super) ownership: &'a mut Ownership,
     pub(super) core: &'a mut StateSinceLevel1,

@@ -120,6 +120,7 @@ impl State {
     fn extension(&self) -> StateExtension {
         StateExtension {
             disk_space: self.disk_space.clone(),
+            refusals: self.refusals.clone(),
             clock: self.clock.clone(),
             shares: self.shares.clone(),
             pruning: self.pruning,
@@ -133,6 +134,7 @@ impl State {
     fn set_extension(&mut self, extension: StateExtension) {
         let StateExtension {
             disk_space,
+            refusals,
             clock,
             shares,
             pruning,
@@ -142,6 +144,7 @@ impl State {
             ledger,
         } = extension;
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
+        self.refusals = refusals;
         self.recovery.lineage = lineage;
         self.definition = definition;
         self.credential_key = credential_key;
@@ -173,6 +176,7 @@ impl State {
             raised: self.raised.clone(),
             offers: self.offers.clone(),
             disk_space: self.disk_space.clone(),
+            refusals: self.refusals.clone(),
             clock: self.clock.clone(),
             shares: self.shares.clone(),
             pruning: self.pruning,

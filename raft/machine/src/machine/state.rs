@@ -33,6 +33,7 @@ use super::receiving::competing_sets::CompetingSets;
 use super::receiving::deadlines::PinnedDeadlines;
 use super::receiving::settle_index::SettleModeChange;
 use super::recovery::Recovery;
+use super::refusals::Refusals;
 use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::sending::Sending;
@@ -106,6 +107,8 @@ pub struct State {
     pub(super) offers: OfferBook,
     /// The disk space of the replicas, from feature level 13 on.
     pub(super) disk_space: DiskSpace,
+    /// The HTLCs that links gave up without proposing them, from feature level 13 on.
+    pub(super) refusals: Refusals,
     /// The corrections of the time, from feature level 13 on.
     pub(super) clock: Calendar,
     /// What each application uses of the shared resources, from feature level 13 on.

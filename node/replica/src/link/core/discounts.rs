@@ -1,15 +1,14 @@
 //! Handles HTLCs that lack a part of the hint's fee, and so depend on their channel's inbound discount.
 //!
-//! Unlike the other checks, that one can give another result later, and the Raft log does not record a rejection. If a
-//! replay were accepted while LND still has the earlier FAIL, the cluster would count an HTLC that its payer gets back.
-//! Only a first delivery therefore gets the discount. A possible replay is failed with `mpp_timeout`, and its payer
-//! retries.
+//! Unlike the other checks, that one can give another result later. If a replay were accepted while LND still has the
+//! earlier FAIL, the cluster would count an HTLC that its payer gets back. Below the feature level that records
+//! `refusals`, only a first delivery therefore gets the discount, and the payer of a possible replay must retry.
 
 use super::intercepted::is_lost_log_over;
 use super::stream::{HtlcStage, OutstandingHtlc};
 use super::{HtlcId, LinkCore, MonotonicMs, ResponseAction};
-use mux_raft::machine::State;
 use mux_raft::machine::model::FailReason;
+use mux_raft::machine::{State, level};
 use mux_raft::types::CircuitKey;
 
 /// Returns whether the HTLC is validated without the hint's fee, so that a changed discount cannot reject it. Either
@@ -35,15 +34,16 @@ impl LinkCore {
         let (is_covered, is_new) = (entry.stage == HtlcStage::Discounted, self.is_new(htlc, entry.is_first));
         // The cluster before a restore may have accepted the HTLC, so only the Raft log may fail it.
         let may_be_accepted = !is_new && !is_lost_log_over(state);
-        if is_covered && (is_new || may_be_accepted) {
+        let hash = entry.hash;
+        if is_covered && (is_new || may_be_accepted || state.feature_level() >= level::REFUSALS) {
             self.admit(htlc, state);
         } else if may_be_accepted {
             self.screen(htlc, state, now);
-        } else if may_fail {
+        } else if may_fail && self.ensure_refused(htlc, state) {
             let reason =
                 if is_covered { "it may be a replay" } else { "LND did not return its channel's policy" };
             tracing::warn!(
-                circuit_key = %self.key(htlc), payment_hash = %entry.hash, reason,
+                circuit_key = %self.key(htlc), payment_hash = %hash, reason,
                 "failing an HTLC back: cannot confirm its inbound discount"
             );
             self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);

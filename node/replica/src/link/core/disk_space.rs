@@ -1,4 +1,4 @@
-//! Fails new payments back while the cluster has no disk space for them, without an entry in the Raft log.
+//! Fails new payments back while the cluster has no disk space for them, without proposing them to the Raft log.
 
 use super::intercepted::{TEMPORARY_AFTER_MS, is_lost_log_over};
 use super::stream::{HtlcStage, OutstandingHtlc};
@@ -11,8 +11,7 @@ fn is_refused(entry: &OutstandingHtlc, state: &State) -> bool {
 }
 
 impl LinkCore {
-    /// Queues a validated HTLC for the Raft log, unless it was failed back before or begins a payment that the cluster
-    /// refuses.
+    /// Queues a validated HTLC for the Raft log, unless it begins a payment that the cluster refuses.
     pub(super) fn admit(&mut self, htlc: HtlcId, state: &State) {
         let Some(entry) = self.stream.as_ref().and_then(|stream| stream.outstanding.get(&htlc)) else {
             return;
@@ -22,10 +21,8 @@ impl LinkCore {
             && !entry.on_chain
             && !entry.proposed
             && (self.is_new(htlc, entry.is_first) || is_lost_log_over(state));
-        let was_failed = self.was_failed(htlc, state) && !entry.on_chain && !entry.proposed;
         let Some(stream) = &mut self.stream else { return };
         match stream.outstanding.get_mut(&htlc) {
-            Some(entry) if was_failed => entry.stage = HtlcStage::FailedBefore,
             Some(entry) if is_refused => entry.stage = HtlcStage::NoSpace,
             _ => stream.enqueue(htlc),
         }
@@ -43,10 +40,11 @@ impl LinkCore {
         let key = self.key(htlc);
         let Some(stream) = &mut self.stream else { return };
         let Some(entry) = stream.outstanding.get(&htlc) else { return };
+        let (hash, is_due) = (entry.hash, now.saturating_sub(entry.since) >= TEMPORARY_AFTER_MS);
         if !is_refused(entry, state) {
             stream.enqueue(htlc);
-        } else if may_fail && now.saturating_sub(entry.since) >= TEMPORARY_AFTER_MS {
-            tracing::warn!(circuit_key = %key, payment_hash = %entry.hash, "failing an HTLC back: disk space is low");
+        } else if may_fail && is_due && self.ensure_refused(htlc, state) {
+            tracing::warn!(circuit_key = %key, payment_hash = %hash, "failing an HTLC back: disk space is low");
             self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
         }
     }

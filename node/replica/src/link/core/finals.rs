@@ -106,8 +106,6 @@ impl LinkCore {
         let htlc = event.id;
         let ends = matches!(event.kind, HtlcEventKind::Final { .. } | HtlcEventKind::ForwardFailed);
         let was_unverified = ends && self.is_unverified(htlc);
-        let is_final = matches!(event.kind, HtlcEventKind::Final { .. });
-        let was_failed = is_final && self.unrecorded_failures.remove(&htlc).is_some();
         match event.kind {
             // LND also reports "settled on chain" if the peer timed the HTLC out. `lnd_calls::claims` checks which
             // happened.
@@ -119,7 +117,7 @@ impl LinkCore {
             HtlcEventKind::ForwardFailed => self.failed_by_lnd(htlc, state, now),
             HtlcEventKind::Other => {}
         }
-        if was_unverified || was_failed {
+        if was_unverified {
             // The HTLC is no longer pending, whether it is ours or a forward and whether or not it is in the Raft log.
             // A response would make LND end the stream.
             self.forget(htlc);

@@ -12,7 +12,7 @@ use mux_raft::machine::parts::CustomRecords;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogTimeMs, PaymentHash};
 use muxd_lightning::htlc::HtlcRequest;
-use muxd_lightning::screen::is_on_chain;
+use muxd_lightning::screen::{RejectCause, is_on_chain};
 use std::sync::Arc;
 
 /// Interval between archive lookups for an HTLC that is no longer in the in-memory state.
@@ -78,6 +78,7 @@ impl LinkCore {
             since: now,
             stage: HtlcStage::Waiting,
             proposed,
+            awaits_refusal: false,
             proposal: None,
             records: CustomRecords::default(),
             retry_at: 0,
@@ -225,10 +226,10 @@ impl LinkCore {
             }
             HtlcStage::Rejected { failure, cause } if may_fail && (!in_doubt || is_late) => {
                 let action = ResponseAction::Reject { failure: failure.clone(), cause: *cause };
-                self.answer(htlc, action, state, now);
-            }
-            HtlcStage::FailedBefore if may_fail && (!in_doubt || is_late) => {
-                self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
+                // A later discount can cover a missing fee. All other checks give a replay the same result.
+                if *cause != RejectCause::IncomingAmount || self.ensure_refused(htlc, state) {
+                    self.answer(htlc, action, state, now);
+                }
             }
             HtlcStage::Barred if may_fail && now.saturating_sub(entry.since) >= TEMPORARY_AFTER_MS => {
                 let reason = FailReason::Temporary { cause: TemporaryCause::GateClosed };
@@ -241,11 +242,14 @@ impl LinkCore {
                 self.advance_discounted(htlc, may_fail, state, now);
             }
             HtlcStage::Queued if may_fail && is_late => {
-                tracing::warn!(
-                    circuit_key = %key, payment_hash = %entry.hash, in_doubt,
-                    "failing an HTLC back: could not propose it to the Raft log within 60 s"
-                );
-                self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
+                let hash = entry.hash;
+                if self.ensure_refused(htlc, state) {
+                    tracing::warn!(
+                        circuit_key = %key, payment_hash = %hash, in_doubt,
+                        "failing an HTLC back: could not propose it to the Raft log within 60 s"
+                    );
+                    self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
+                }
             }
             HtlcStage::Rejected { .. }
             | HtlcStage::Barred
@@ -253,7 +257,6 @@ impl LinkCore {
             | HtlcStage::DiscountUnknown
             | HtlcStage::Screening(_)
             | HtlcStage::Queued
-            | HtlcStage::FailedBefore
             | HtlcStage::Proposed(_)
             | HtlcStage::Held => {}
         }
@@ -274,9 +277,6 @@ impl LinkCore {
         stream.unverified.remove(&htlc);
         if matches!(action, ResponseAction::Settle { .. } | ResponseAction::Fail(_)) {
             stream.answered.insert(htlc);
-        }
-        if !entry.is_gone && matches!(action, ResponseAction::Fail(_) | ResponseAction::Reject { .. }) {
-            self.remember_failure(htlc, entry.request.incoming_expiry, state);
         }
         let waited_ms = now.saturating_sub(entry.since);
         let OutstandingHtlc { request, span, .. } = entry;

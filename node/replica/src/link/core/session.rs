@@ -146,6 +146,7 @@ impl LinkCore {
             tip: self.tip,
             inactive_channels: self.inactive_channels(state),
         };
+        let command = command.with_refusals(self.due_refusals());
         self.propose(PendingProposal::Report { stream: number }, command);
     }
 

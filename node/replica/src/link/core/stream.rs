@@ -81,6 +81,8 @@ pub(super) struct OutstandingHtlc {
     pub(super) stage: HtlcStage,
     /// Whether the HTLC was ever proposed to Raft from this stream. If so, only a recorded decision may fail it.
     pub(super) proposed: bool,
+    /// Whether the link gives the HTLC up once a link report has recorded it as refused.
+    pub(super) awaits_refusal: bool,
     /// The HTLC's entry for the `OfferHtlcs` command.
     pub(super) proposal: Option<Box<ProposedHtlc>>,
     /// The payer's custom records, which are proposed with the HTLC.
@@ -101,14 +103,12 @@ pub(super) enum HtlcStage {
     Barred,
     /// The first part of a payment for which the cluster has no disk space, and waiting to be failed back.
     NoSpace,
-    /// Valid with its channel's inbound discount, and waiting for the proof that it is no replay.
+    /// Valid with its channel's inbound discount, and waiting for LND to confirm that it is pending.
     Discounted,
     /// Valid only with an inbound discount that could not be read, and waiting to be failed back.
     DiscountUnknown,
     /// Queued for the next `OfferHtlcs` proposal.
     Queued,
-    /// A replay of an HTLC that this link has failed back, and waiting to be failed back again.
-    FailedBefore,
     /// Part of the proposal with this id.
     Proposed(u64),
     /// Waiting for a decision, normally after being recorded in the current session.

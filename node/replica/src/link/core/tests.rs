@@ -4,9 +4,9 @@ mod answering;
 mod discounts;
 mod finals;
 mod forwards;
+mod refusals;
 mod rescue;
 mod sessions;
-mod unrecorded_failures;
 mod verification;
 
 use super::rescue::RescueRemedy;
@@ -16,7 +16,7 @@ use super::{
 };
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::local::LocalConsensus;
-use mux_raft::machine::command::{ChainTip, ProposedHtlc};
+use mux_raft::machine::command::{COMMAND_FORMAT, ChainTip, ProposedHtlc};
 use mux_raft::machine::model::{
     FailReason, FrontNodePolicy, InvoiceKind, InvoiceState, InvoiceTerms, Settings, Verdict,
 };
@@ -182,12 +182,16 @@ impl CoreFixture {
     }
 
     fn with(log: LocalConsensus, rejects_all: bool) -> Self {
+        Self::at_level(log, rejects_all, COMMAND_FORMAT)
+    }
+
+    fn at_level(log: LocalConsensus, rejects_all: bool, level: u16) -> Self {
         let screener = Arc::new(TestScreener { rejects_all });
         let config =
             CoreConfig { me: ME, node: NODE, report_interval_ms: 1_000, rescue_margin: 4, force_close: true };
         let core = LinkCore::new(config, Arc::clone(&screener) as Arc<dyn HtlcScreener>);
         let policy = FrontNodePolicy { scid: SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
-        log.commit(Command::raise_feature_level(), None);
+        log.commit(Command::raise_feature_level_to(level), None);
         log.commit(Command::PutFrontNode { node: NODE, alias: "n".into(), policy }, None);
         log.commit(Command::AssignLink { node: NODE, replica: Some(ME) }, None);
         let mut rig = Self {

@@ -11,7 +11,7 @@ fn payment(quantity: Option<u64>, note: &str) -> OfferPayment {
 }
 
 fn extended(base: Command) -> Command {
-    base.with_extension(CommandExtension { offer_payments: vec![None], sent_msat: None })
+    base.with_extension(CommandExtension { offer_payments: vec![None], ..CommandExtension::default() })
 }
 
 /// Encodes an extended command from its raw parts.
@@ -97,7 +97,7 @@ proptest! {
         let sent_msat = sent_msat.map(Msat);
         let offer_payment = details.map(|(quantity, note)| payment(quantity, &note));
         let offer_payments = vec![offer_payment.clone()];
-        let command = Command::Tick.with_extension(CommandExtension { offer_payments, sent_msat });
+        let command = Command::Tick.with_extension(CommandExtension { offer_payments, sent_msat, refusals: Vec::new() });
         prop_assert_eq!(decode::<Command>(&encode(&command)), Ok(command));
         let extension = RecordExtension { offer_payment, owner: ApplicationId::new(owner), sent_msat };
         prop_assert_eq!(RecordExtension::from_fields(&extension.to_fields()), Ok(extension));

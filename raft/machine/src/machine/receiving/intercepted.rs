@@ -24,6 +24,8 @@ enum JoinRefusal {
     Temporary(TemporaryCause),
     /// Parts that are funded at least as well fill the set, or the channel's share for incomplete sets.
     NoRoom,
+    /// A link has refused the HTLC, and may have failed it back.
+    GivenUp,
     /// No block height is known yet, or a restore is not complete, so the link must propose the HTLC again later.
     NotYet,
 }
@@ -110,10 +112,14 @@ impl ReceivingHandler<'_> {
             final_state: FinalState::Open,
             decided_at_index: 0,
         };
-        if self.join_proved_set(htlc.clone(), proposed) {
+        let checked = if self.refusals.contains(&key) {
+            Err(JoinRefusal::GivenUp)
+        } else if self.join_proved_set(htlc.clone(), proposed) {
             return;
-        }
-        let Err(refusal) = self.check_new(key, proposed) else {
+        } else {
+            self.check_new(key, proposed)
+        };
+        let Err(refusal) = checked else {
             return self.join_set(htlc, proposed.total_msat);
         };
         let height = self.heights().height_for(&key.node).unwrap_or(0);
@@ -123,7 +129,7 @@ impl ReceivingHandler<'_> {
             }
             JoinRefusal::Details(cause) => FailReason::IncorrectDetails { height, cause },
             JoinRefusal::Temporary(cause) => FailReason::Temporary { cause },
-            JoinRefusal::NoRoom => FailReason::MppTimeout,
+            JoinRefusal::NoRoom | JoinRefusal::GivenUp => FailReason::MppTimeout,
             JoinRefusal::NotYet => return,
         }));
         htlc.decided_at_index = self.core.applied.index;

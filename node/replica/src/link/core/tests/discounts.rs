@@ -1,6 +1,7 @@
 //! Tests of HTLCs that depend on their channel's inbound discount.
 
 use super::*;
+use mux_raft::machine::level;
 
 /// The scid of a policy with a fee, which the HTLCs of [`underpaid`] lack.
 const FEE_SCID: u64 = SCID + 2;
@@ -10,7 +11,11 @@ fn underpaid(payment: u8, index: u64) -> HtlcRequest {
 }
 
 fn with_hint_fee(discount: Discount) -> CoreFixture {
-    let mut rig = CoreFixture::new();
+    with_hint_fee_at(discount, COMMAND_FORMAT)
+}
+
+fn with_hint_fee_at(discount: Discount, level: u16) -> CoreFixture {
+    let mut rig = CoreFixture::at_level(LocalConsensus::new(ME, TIME), false, level);
     let policy = FrontNodePolicy { scid: FEE_SCID, fee_base_msat: 7, fee_ppm: 0, cltv_delta: 80 };
     rig.apply(Command::PutFrontNode { node: NODE, alias: "n".into(), policy });
     rig.discount = discount;
@@ -26,6 +31,7 @@ fn a_new_htlc_is_settled_only_if_its_discount_is_confirmed() {
     {
         let mut rig = with_hint_fee(discount);
         rig.deliver(underpaid(1, 0));
+        rig.pass(1_000);
         assert_eq!((rig.htlc_proposals(), rig.sent.clone()), (proposals, vec![(htlc(0), answer)]));
     }
 }
@@ -42,20 +48,31 @@ fn a_discounted_htlc_waits_until_lnd_confirms_that_it_is_new() {
 
 #[test]
 fn a_refused_htlc_is_refused_again_after_the_discount_has_risen() {
-    for (discount, is_reopened) in
-        [(Discount::TooSmall, false), (Discount::TooSmall, true), (Discount::Unknown, false)]
-    {
-        let mut rig = with_hint_fee(discount);
-        rig.deliver(underpaid(1, 0));
-        (rig.discount, rig.others_pending) = (Discount::Covers, BTreeSet::from([0]));
-        if is_reopened {
-            rig.reopen();
+    for level in [level::REFUSALS - 1, level::REFUSALS] {
+        for (discount, is_reopened) in
+            [(Discount::TooSmall, false), (Discount::TooSmall, true), (Discount::Unknown, false)]
+        {
+            let mut rig = with_hint_fee_at(discount, level);
+            rig.deliver(underpaid(1, 0));
+            rig.pass(1_000);
+            (rig.discount, rig.others_pending) = (Discount::Covers, BTreeSet::from([0]));
+            if is_reopened {
+                rig.reopen();
+            }
+            rig.deliver(underpaid(1, 0));
+            rig.deliver(underpaid(1, 1));
+            assert_eq!(rig.sent[1..], [(htlc(0), "fail"), (htlc(1), "settle")], "the replay and the retry");
         }
-        rig.deliver(underpaid(1, 0));
-        assert_eq!((rig.htlc_proposals(), rig.sent.len(), rig.sent[1]), (0, 2, (htlc(0), "fail")));
-        rig.deliver(underpaid(1, 1));
-        assert_eq!(rig.sent[2], (htlc(1), "settle"), "the payer's retry");
     }
+}
+
+#[test]
+fn an_htlc_that_a_failover_delivers_again_gets_its_discount() {
+    let mut rig = with_hint_fee(Discount::Covers);
+    rig.others_pending = BTreeSet::from([0]);
+    rig.reopen();
+    rig.deliver(underpaid(1, 0));
+    assert_eq!(rig.sent, [(htlc(0), "settle")]);
 }
 
 #[test]
@@ -90,5 +107,6 @@ fn an_unknown_discount_fails_no_htlc_without_a_quorum() {
     rig.deliver(underpaid(1, 0));
     assert_eq!(rig.sent, []);
     rig.set_quorum(true);
+    rig.pass(1_000);
     assert_eq!(rig.sent, [(htlc(0), "fail")]);
 }

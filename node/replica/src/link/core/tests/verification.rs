@@ -289,7 +289,7 @@ fn an_htlc_that_could_not_be_proposed_is_failed_back_after_a_minute() {
     assert_eq!(rig.sent, [], "the log may know it, and this replica not");
     rig.set_quorum(true);
     rig.pass(100);
-    assert_eq!(rig.sent, [(htlc(0), "fail"), (htlc(1), "reject")]);
+    assert_eq!(rig.sent, [(htlc(1), "reject"), (htlc(0), "fail")]);
     rig.look_up();
     assert_eq!((rig.htlc_proposals(), rig.sent.len()), (0, 2), "answered once");
 }

@@ -1,0 +1,92 @@
+//! The HTLCs that a link gives up without proposing them, from feature level 13 on.
+//!
+//! LND can replay an HTLC whose FAIL it has accepted, and lists it as pending while the peer withholds its revocation.
+//! If the cause of the failure has passed by then, the replay would count towards a payment, although its payer gets it
+//! back. A link therefore lists such an HTLC in its link report first, and the state machine then fails its proposals.
+
+use super::apply::ApplyEffects;
+use super::command::Command;
+use super::extension::CommandExtension;
+use super::heights::HeightView;
+use super::model::FAIL_KEPT_BLOCKS;
+use super::receiving::channel_share::CHANNEL_SLOTS_MAX;
+use super::state::State;
+use crate::types::{BlockHeight, CircuitKey, NodePubkey};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The maximum number of refused HTLCs in one link report. Keeps an entry below the log store's 7 KB limit.
+pub const REFUSALS_PER_ENTRY_MAX: usize = 128;
+
+/// An HTLC that must never count towards a payment, unless the state already has it. This is a stored format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedHtlc {
+    /// Incoming channel at the front node.
+    pub chan_id: u64,
+    /// Index of the HTLC in that channel.
+    pub htlc_id: u64,
+    /// The CLTV expiry of the incoming HTLC.
+    pub incoming_expiry: BlockHeight,
+}
+
+/// The snapshot section of the refused HTLCs, by front node and channel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Refusals(BTreeMap<(NodePubkey, u64), ChannelRefusals>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct ChannelRefusals {
+    /// The highest refused indexes, at most as many as a channel can have pending.
+    htlc_ids: BTreeSet<u64>,
+    /// All lower indexes count as refused. This replaces the indexes that no longer fit into `htlc_ids`.
+    floor: u64,
+    /// The height by which all refused HTLCs have expired.
+    expiry: BlockHeight,
+}
+
+impl Refusals {
+    pub(super) fn contains(&self, key: &CircuitKey) -> bool {
+        let channel = self.0.get(&(key.node, key.chan_id));
+        channel.is_some_and(|channel| key.htlc_id < channel.floor || channel.htlc_ids.contains(&key.htlc_id))
+    }
+}
+
+impl Command {
+    /// Adds refused HTLCs to a [`Command::LinkReport`]. Any HTLC requires feature level 13.
+    #[must_use]
+    pub fn with_refusals(self, refusals: Vec<RefusedHtlc>) -> Self {
+        self.with_extension(CommandExtension { refusals, ..CommandExtension::default() })
+    }
+}
+
+impl State {
+    /// Returns whether the state machine fails this HTLC if it is proposed. A record of the HTLC takes precedence.
+    #[must_use]
+    pub fn is_refused(&self, key: &CircuitKey) -> bool {
+        self.refusals.contains(key)
+    }
+
+    pub(super) fn refuse_htlcs(&mut self, step: &mut ApplyEffects, node: NodePubkey, htlcs: &[RefusedHtlc]) {
+        // The link waits until it sees the refusal, so that of an expired HTLC must last too.
+        let height = self.heights().certain_height(&node).unwrap_or(0);
+        for htlc in htlcs {
+            let channel = self.refusals.0.entry((node, htlc.chan_id)).or_default();
+            channel.expiry = channel.expiry.max(htlc.incoming_expiry).max(height);
+            channel.htlc_ids.insert(htlc.htlc_id);
+            if channel.htlc_ids.len() > usize::from(CHANNEL_SLOTS_MAX)
+                && let Some(lowest) = channel.htlc_ids.pop_first()
+            {
+                channel.floor = channel.floor.max(lowest.saturating_add(1));
+            }
+            step.nodes.insert(node);
+        }
+    }
+
+    /// Drops the channels whose refused HTLCs have all expired, and so are too late to join a set.
+    pub(super) fn forget_refusals(&mut self) {
+        let heights = HeightView::of(&self.core, &self.extended, &self.index);
+        self.refusals.0.retain(|(node, _), channel| {
+            let last = channel.expiry.saturating_add(FAIL_KEPT_BLOCKS);
+            heights.certain_height(node).is_none_or(|height| height <= last)
+        });
+    }
+}
