@@ -36,12 +36,8 @@ impl LinkCore {
         let front = state.front_node(&self.config.node);
         let policy = front.and_then(|front| front.policy_of(entry.request.outgoing_requested_chan_id));
         let Some(policy) = policy else {
-            // The scid is in the virtual range, but this cluster never announced it for this node. It may do so later,
-            // when LND has failed the HTLC as a forward.
-            let is_resumed = !entry.on_chain && !entry.proposed && state.htlc(&key).is_none();
-            if !is_resumed || self.ensure_refused(htlc, state) {
-                self.not_ours(htlc, state, now);
-            }
+            // The scid is in the virtual range, but this cluster never announced it for this node.
+            self.not_ours(htlc, state, now);
             return;
         };
         // Validation needs the block height, and so does the failure message of a rejection.

@@ -27,9 +27,6 @@ fn a_forward_that_predates_the_stream_is_guarded() {
         for index in [0, 1] {
             rig.deliver(HtlcRequest { outgoing_requested_chan_id, ..foreign(index) });
         }
-        if outgoing_requested_chan_id == UNANNOUNCED_SCID {
-            rig.pass(1_000);
-        }
         assert_eq!(rig.sent, [(htlc(0), "guard"), (htlc(1), "resume")]);
     }
 }

@@ -50,18 +50,6 @@ fn a_replay_of_an_htlc_that_another_process_failed_back_completes_no_payment() {
 }
 
 #[test]
-fn a_replay_of_an_htlc_whose_scid_was_announced_after_its_resume_is_failed() {
-    let early = || HtlcRequest { outgoing_requested_chan_id: UNANNOUNCED_SCID, ..request(1, 0, AMOUNT) };
-    let mut rig = CoreFixture::up();
-    rig.deliver(early());
-    rig.pass(1_000);
-    let policy = FrontNodePolicy { scid: UNANNOUNCED_SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
-    rig.apply(Command::PutFrontNode { node: NODE, alias: "n".into(), policy });
-    rig.deliver(early());
-    assert_eq!(rig.sent, [(htlc(0), "resume"), (htlc(0), "fail")]);
-}
-
-#[test]
 fn an_htlc_is_held_until_its_refusal_is_committed() {
     let mut rig = without_space();
     rig.keep_proposals = true;
