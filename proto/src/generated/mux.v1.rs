@@ -5946,7 +5946,7 @@ pub struct ResolvePaymentRequest {
     /// The routing fee of a payment that succeeded.
     #[prost(uint64, tag = "4")]
     pub fee_msat: u64,
-    #[prost(oneof = "resolve_payment_request::Outcome", tags = "2, 3")]
+    #[prost(oneof = "resolve_payment_request::Outcome", tags = "2, 3, 30")]
     pub outcome: ::core::option::Option<resolve_payment_request::Outcome>,
 }
 /// Nested message and enum types in `ResolvePaymentRequest`.
@@ -5959,7 +5959,18 @@ pub mod resolve_payment_request {
         /// Records the payment as FAILED. The application will refund it, so be sure that it can no longer succeed.
         #[prost(bool, tag = "3")]
         Failed(bool),
+        /// Records the payment as SUCCEEDED, although its payee failed some parts. Needs feature level 13.
+        #[prost(message, tag = "30")]
+        PartlySettled(super::PartlySettled),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartlySettled {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub preimage: ::prost::bytes::Bytes,
+    /// What the payee received, without the fee. At most the payment's amount.
+    #[prost(uint64, tag = "2")]
+    pub sent_msat: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReconcilePaymentsRequest {
@@ -7282,14 +7293,14 @@ pub struct CheckBooksRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckBooksResponse {
-    /// The number of journal records and invoices that the replica has read so far.
+    /// The number of journal records, invoices and outgoing payments that the replica has read so far.
     #[prost(uint64, tag = "1")]
     pub records_read: u64,
     /// Set in the last message only.
     #[prost(message, optional, tag = "2")]
     pub report: ::core::option::Option<BooksReport>,
 }
-/// The books equal the journals if there is neither a difference nor a gap.
+/// The books equal the journals and the nodes' records if there is neither a difference nor a gap.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BooksReport {
     /// The period that was checked.
@@ -7297,7 +7308,7 @@ pub struct BooksReport {
     pub from_ms: u64,
     #[prost(uint64, tag = "2")]
     pub to_ms: u64,
-    /// The payments of the period in the cluster's records, and the amount that they have received.
+    /// The incoming payments of the period in the cluster's records, and the amount that they have received.
     #[prost(uint64, tag = "3")]
     pub payments: u64,
     #[prost(uint64, tag = "4")]
@@ -7319,20 +7330,35 @@ pub struct BooksReport {
     /// What the check could not read, at most 1,000 entries.
     #[prost(message, repeated, tag = "10")]
     pub gaps: ::prost::alloc::vec::Vec<ReceiptGap>,
+    /// Absent before version 0.9.0, which does not check outgoing payments.
+    #[prost(message, optional, tag = "30")]
+    pub outgoing: ::core::option::Option<OutgoingBooks>,
+}
+/// The outgoing payments of a period, as the ledger has them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutgoingBooks {
+    #[prost(uint64, tag = "1")]
+    pub payments: u64,
+    #[prost(uint64, tag = "2")]
+    pub sent_msat: u64,
+    #[prost(uint64, tag = "3")]
+    pub routing_fee_msat: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BooksDifference {
     /// "missing_payment": the cluster lacks the payment of a receipt. "missing_receipt": a journal lacks the receipt of a
-    /// payment. "mismatch": the two disagree.
+    /// payment. "mismatch": the two disagree. For outgoing payments, "missing_outgoing": the ledger lacks a payment that a
+    /// node made for the cluster. "outgoing_mismatch": the two disagree.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub hash: ::prost::bytes::Bytes,
-    /// The front node whose journal differs.
+    /// The front node whose journal or record differs.
     #[prost(bytes = "bytes", tag = "3")]
     pub front_node: ::prost::bytes::Bytes,
     #[prost(string, tag = "4")]
     pub alias: ::prost::alloc::string::String,
+    /// For an outgoing payment, the time of its end.
     #[prost(uint64, tag = "5")]
     pub decided_at_ms: u64,
     #[prost(uint64, tag = "6")]
@@ -7432,9 +7458,9 @@ pub mod books_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Compares the payments that were decided in a period with their receipts, in both directions. The stream reports the
-        /// progress every few seconds, and ends with the report. Returns RESOURCE_EXHAUSTED while the called replica runs
-        /// another check.
+        /// Compares the incoming payments that were decided in a period with their receipts, and the outgoing payments that
+        /// ended in it with the paying nodes' records, in both directions. The stream reports the progress every few seconds,
+        /// and ends with the report. Returns RESOURCE_EXHAUSTED while the called replica runs another check.
         pub async fn check_books(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckBooksRequest>,
@@ -7480,9 +7506,9 @@ pub mod books_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Compares the payments that were decided in a period with their receipts, in both directions. The stream reports the
-        /// progress every few seconds, and ends with the report. Returns RESOURCE_EXHAUSTED while the called replica runs
-        /// another check.
+        /// Compares the incoming payments that were decided in a period with their receipts, and the outgoing payments that
+        /// ended in it with the paying nodes' records, in both directions. The stream reports the progress every few seconds,
+        /// and ends with the report. Returns RESOURCE_EXHAUSTED while the called replica runs another check.
         async fn check_books(
             &self,
             request: tonic::Request<super::CheckBooksRequest>,
@@ -9829,7 +9855,8 @@ pub struct ExportLedgerResponse {
     ///
     /// The columns are `description`, `time_utc`, `kind`, `application`, `front_node`, `received_msat`, `hint_fee_msat`,
     /// `sent_msat`, `routing_fee_msat`, `lost_msat`, `net_msat`, `payment_hash`, `front_node_key`, `htlc`, `offer_id`,
-    /// `quantity` and `payer_note`.
+    /// `quantity`, `payer_note`, `internal`, `on_chain`, `payee` and `preimage`. The last four are missing from an export
+    /// that starts while `GetStatement` is refused.
     /// `kind` is "received", "sent", "lost", "unexpected" or "gap". `front_node` is the alias, and the key is hexadecimal.
     #[prost(string, tag = "1")]
     pub text: ::prost::alloc::string::String,
@@ -9857,7 +9884,7 @@ pub struct LedgerTotal {
     /// Empty for the rows without an owner.
     #[prost(string, tag = "1")]
     pub application: ::prost::alloc::string::String,
-    /// The alias and the hexadecimal public key. Both are empty for invoices that were pruned.
+    /// The alias and the hexadecimal public key. Both are empty for invoices that were pruned below feature level 13.
     #[prost(string, tag = "2")]
     pub front_node: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -9880,6 +9907,65 @@ pub struct LedgerTotal {
     /// The change of the channel balances: received + hint fee - sent - routing fee.
     #[prost(int64, tag = "10")]
     pub net_msat: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStatementRequest {
+    /// The period, in milliseconds since the Unix epoch. It includes `from_ms` and excludes `to_ms`. 0 leaves an end open.
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
+    /// The name or id of the only application to count. Empty for all rows that the caller may see.
+    #[prost(string, tag = "3")]
+    pub application: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Statement {
+    /// One line for each application, and one for each front node, that has rows in the period or before it.
+    #[prost(message, repeated, tag = "1")]
+    pub applications: ::prost::alloc::vec::Vec<StatementLine>,
+    #[prost(message, repeated, tag = "2")]
+    pub front_nodes: ::prost::alloc::vec::Vec<StatementLine>,
+    /// The sum of either list.
+    #[prost(message, optional, tag = "3")]
+    pub total: ::core::option::Option<StatementLine>,
+    /// Why payments of the period may be missing.
+    #[prost(string, repeated, tag = "4")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What else a reconciliation must consider, such as payments that are not final yet.
+    #[prost(string, repeated, tag = "5")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the period has ended, so that its totals are final.
+    #[prost(bool, tag = "6")]
+    pub closed: bool,
+}
+/// The names and the amounts of the period have the same meaning as in `LedgerTotal`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatementLine {
+    /// Set only in `Statement.applications`.
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// Set only in `Statement.front_nodes`.
+    #[prost(string, tag = "2")]
+    pub front_node: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub front_node_key: ::prost::alloc::string::String,
+    /// The net amount of all rows before the period.
+    #[prost(int64, tag = "4")]
+    pub opening_msat: i64,
+    #[prost(uint64, tag = "5")]
+    pub received_msat: u64,
+    #[prost(uint64, tag = "6")]
+    pub hint_fee_msat: u64,
+    #[prost(uint64, tag = "7")]
+    pub sent_msat: u64,
+    #[prost(uint64, tag = "8")]
+    pub routing_fee_msat: u64,
+    #[prost(uint64, tag = "9")]
+    pub lost_msat: u64,
+    /// Opening + received + hint fee - sent - routing fee.
+    #[prost(int64, tag = "10")]
+    pub closing_msat: i64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -10170,6 +10256,262 @@ pub mod ledger_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.v1.LedgerService";
     impl<T> tonic::server::NamedService for LedgerServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod statement_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct StatementServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl StatementServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> StatementServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StatementServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StatementServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the opening totals, the money in and out, and the closing totals of a period.
+        ///
+        /// Needs `invoices:read`, `offchain:read`, a quorum and feature level 13. Open to an application, which gets only its
+        /// own totals. UNAVAILABLE while the cluster adds earlier payments to the ledger, after an upgrade or a restore.
+        /// REST: `GET /mux/v1/statement`.
+        pub async fn get_statement(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStatementRequest>,
+        ) -> std::result::Result<tonic::Response<super::Statement>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.StatementService/GetStatement",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.StatementService", "GetStatement"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod statement_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StatementServiceServer.
+    #[async_trait]
+    pub trait StatementService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the opening totals, the money in and out, and the closing totals of a period.
+        ///
+        /// Needs `invoices:read`, `offchain:read`, a quorum and feature level 13. Open to an application, which gets only its
+        /// own totals. UNAVAILABLE while the cluster adds earlier payments to the ledger, after an upgrade or a restore.
+        /// REST: `GET /mux/v1/statement`.
+        async fn get_statement(
+            &self,
+            request: tonic::Request<super::GetStatementRequest>,
+        ) -> std::result::Result<tonic::Response<super::Statement>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct StatementServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StatementServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StatementServiceServer<T>
+    where
+        T: StatementService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.StatementService/GetStatement" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::get_statement(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StatementServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.StatementService";
+    impl<T> tonic::server::NamedService for StatementServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

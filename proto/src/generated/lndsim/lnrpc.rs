@@ -449,6 +449,10 @@ pub struct RoutingPolicy {
     pub max_htlc_msat: u64,
     #[prost(uint32, tag = "7")]
     pub last_update: u32,
+    #[prost(int32, tag = "9")]
+    pub inbound_fee_base_msat: i32,
+    #[prost(int32, tag = "10")]
+    pub inbound_fee_rate_milli_msat: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChannelEdge {
