@@ -8,6 +8,8 @@ use super::{Backend, Lnd, Network, PERMISSIONS, SendPayment, invoice, rpc, wait_
 use mux_proto::lndapi::lnrpc::{ChanInfoRequest, ChannelEdge, PaymentFailureReason};
 use mux_proto::mux::v1::InvoiceState;
 use serde_json::Value;
+use std::time::Duration;
+use tokio::time::timeout;
 
 const HINT_FEE_MSAT: u32 = 1_501;
 const GET_CHAN_INFO: &str = "/lnrpc.Lightning/GetChanInfo";
@@ -18,14 +20,18 @@ async fn edge(lnd: &Lnd, request: ChanInfoRequest) -> Option<ChannelEdge> {
 
 /// Sets a front node's discount, and waits until the payer knows it.
 async fn announce(payer: &Lnd, front: &Lnd, base_msat: i32, rate_ppm: i32) {
-    give_discount(front, base_msat, rate_ppm).await;
     let chan_point = payer.channel_with(front).await.channel_point;
-    wait_until("the payer knows the discount", || async {
+    let is_known = || async {
         let edge =
             edge(payer, ChanInfoRequest { chan_point: chan_point.clone(), ..Default::default() }).await?;
         let policy = if edge.node1_pub == front.pubkey { edge.node1_policy } else { edge.node2_policy }?;
         let known = (policy.inbound_fee_base_msat, policy.inbound_fee_rate_milli_msat);
         (known == (base_msat, rate_ppm)).then_some(())
+    };
+    // LND can lose an update while it announces the channel.
+    wait_until("the payer knows the discount", || async {
+        give_discount(front, base_msat, rate_ppm).await;
+        timeout(Duration::from_secs(10), wait_until("the update arrives", is_known)).await.ok()
     })
     .await;
 }
