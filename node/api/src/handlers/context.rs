@@ -10,7 +10,7 @@ use super::console::{ClusterEventLog, PaymentHistory};
 use super::drain::DrainOrder;
 use super::error::ApiError;
 use super::last_backup::BackupRecord;
-use super::lnd::{InvoiceEventFeed, Relay};
+use super::lnd::{CopyChecks, InvoiceEventFeed, Relay};
 use super::shared_lookup::LookupBatchQueue;
 use crate::sharing::{ApplicationShare, ReadTurn, ReplicaShares};
 use mux_proto::mux::v1::Consistency;
@@ -155,6 +155,7 @@ pub struct SharedContext {
     pub(super) all_fetches: Semaphore,
     /// The state of the calls that the LND-compatible API passes on to the front nodes.
     pub(super) relay: Relay,
+    pub(super) copy_checks: Arc<CopyChecks>,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
     pub(super) outages: OnceLock<watch::Sender<()>>,
     /// Locked while this replica checks the books.
@@ -248,6 +249,7 @@ impl Context {
             offers: OnceLock::new(),
             all_fetches: Semaphore::new(4 * FETCHES_MAX),
             relay: Relay::default(),
+            copy_checks: Arc::default(),
             outages: OnceLock::new(),
             books_check: Arc::default(),
             address_turn: Mutex::default(),

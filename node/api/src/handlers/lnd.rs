@@ -18,6 +18,7 @@ mod channel_events;
 mod channels;
 mod decode;
 mod delete;
+mod early;
 mod elsewhere;
 mod error;
 mod feed;
@@ -40,6 +41,7 @@ mod stateless;
 mod version;
 mod view;
 
+pub(super) use early::CopyChecks;
 pub(crate) use elsewhere::answer_elsewhere;
 pub(super) use feed::InvoiceEventFeed;
 pub(super) use info::best_tip;

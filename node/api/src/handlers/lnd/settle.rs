@@ -1,7 +1,7 @@
 //! Settles and cancels invoices.
 
 use super::error::{LndError, bytes_32};
-use super::resolution;
+use super::{early, resolution};
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline, fresh_request};
 use crate::handlers::error::ApiError;
@@ -11,6 +11,7 @@ use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::{Command, Rejection};
 use mux_raft::types::{PaymentHash, Preimage};
 use muxd_replica::audit;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response};
 
 /// `invoicesrpc.Invoices/SettleInvoice`: succeeds once the decision is committed, after a bounded wait for the final resolution.
@@ -34,6 +35,10 @@ pub(super) async fn settle_invoice(
     match settled {
         Ok(_) => {
             resolution::wait_briefly(context, hash, deadline).await;
+            if let Some(settlement) = context.read(|state| state.invoice(&hash).and_then(early::settlement)) {
+                let limit = deadline.saturating_duration_since(Instant::now()) / 2;
+                let _ = timeout(limit, Box::pin(early::until_journaled(context, vec![settlement]))).await;
+            }
             Ok(Response::new(invoicesrpc::SettleInvoiceResp {}))
         }
         // The settle intent stays recorded and may still succeed. A client that gives up now must cancel the invoice.

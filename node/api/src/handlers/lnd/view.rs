@@ -13,7 +13,7 @@
 //! SETTLED stays SETTLED when the setting is disabled.
 
 use super::htlcs::htlcs;
-use super::{decode, stateless};
+use super::{decode, early, stateless};
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
 use crate::handlers::view::{self, bytes};
@@ -48,6 +48,8 @@ pub(super) async fn find(context: &Context, hash: PaymentHash) -> Result<Option<
 }
 
 /// Adds the parts to each invoice. Uses a blocking thread only if some are in the archive.
+///
+/// Every invoice that LND's API shows passes through here, so this also waits until an early SETTLED may be reported.
 pub(super) async fn with_parts(
     context: &Context,
     all: Vec<FoundInvoice>,
@@ -57,6 +59,10 @@ pub(super) async fn with_parts(
         found,
     };
     let mut all: Vec<_> = all.into_iter().map(in_memory).collect();
+    let settlements: Vec<_> = all.iter().filter_map(|one| early::settlement(&one.found.invoice)).collect();
+    if !settlements.is_empty() {
+        Box::pin(early::until_journaled(context, settlements)).await;
+    }
     let lacks_parts = |one: &InvoiceWithParts| one.parts.is_empty() && one.found.invoice.attempt > 0;
     if !all.iter().any(lacks_parts) {
         return Ok(all);

@@ -1,0 +1,134 @@
+//! Holds back the SETTLED of `lnd_settled_at_decision` until a proxy's journal has the decision.
+//!
+//! Otherwise the loss of all replicas could undo a settlement that an application has already credited. A proxy has the
+//! decision once its copy of the Raft log does, or once the invoice is final, because a receipt travels with the settle.
+
+use crate::handlers::context::Context;
+use futures::future::{BoxFuture, FutureExt as _};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use mux_raft::machine::model::{Invoice, InvoiceState};
+use mux_raft::types::{LogIndex, PaymentHash};
+use muxd_common::task;
+use muxd_replica::link::{FenceView, JournalView, Links};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+/// The longest check of the copies. A caller waits for at most two: the one that is running, and the next.
+const CHECK_MAX: Duration = Duration::from_millis(1_500);
+
+/// The pause before the proxies are asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Lets all callers on a replica share their checks of the copies.
+#[derive(Default)]
+pub(in crate::handlers) struct CopyChecks {
+    /// The highest `settle_index` that may be reported without a wait.
+    released: AtomicU64,
+    turn: Mutex<()>,
+}
+
+impl CopyChecks {
+    fn is_released(&self, settle_index: u64) -> bool {
+        settle_index <= self.released.load(Ordering::Acquire)
+    }
+
+    /// Runs `check`, unless an earlier one covers `settle_index`. A check returns the last index that it covers.
+    async fn release(self: Arc<Self>, settle_index: u64, check: BoxFuture<'static, u64>) {
+        let _turn = self.turn.lock().await;
+        if !self.is_released(settle_index) {
+            let covered = check.await;
+            self.released.fetch_max(covered, Ordering::AcqRel);
+        }
+    }
+}
+
+/// Returns the `settle_index` and the hash of an invoice that is shown as SETTLED before it is final.
+pub(super) fn settlement(invoice: &Invoice) -> Option<(u64, PaymentHash)> {
+    (invoice.state == InvoiceState::Settling && invoice.settle_index > 0)
+        .then_some((invoice.settle_index, invoice.hash))
+}
+
+/// Waits a bounded time until a journal has these results of [`settlement`].
+pub(super) async fn until_journaled(context: &Context, mut settlements: Vec<(u64, PaymentHash)>) {
+    settlements.retain(|(index, _)| !context.copy_checks.is_released(*index));
+    let Some(highest) = settlements.iter().map(|(index, _)| *index).max() else { return };
+    let Some(links) = context.running_links.get().cloned() else { return };
+    let consensus = Arc::clone(&context.consensus);
+    let check = async move {
+        let (entry, covered) =
+            consensus.state().read(|state| (state.applied().index, state.last_indexes().1));
+        if timeout(CHECK_MAX, until_copied(&links, entry)).await.is_err() {
+            tracing::debug!(index = entry, "no proxy has confirmed its copy of a settle decision in time");
+        }
+        covered
+    };
+    // The check outlives this caller, because others wait for it too.
+    let released = task::spawn(Arc::clone(&context.copy_checks).release(highest, check.boxed()));
+    let mut applied = context.consensus.state().watch();
+    let all_final = async {
+        for (_, hash) in &settlements {
+            while context.read(|state| state.invoice(hash).and_then(settlement)).is_some()
+                && applied.changed().await.is_ok()
+            {}
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = released => {}
+        () = all_final => {}
+    }
+}
+
+/// Waits until one proxy's copy of the Raft log has this entry. Returns at once if no front node has a journal.
+async fn until_copied(links: &Links, entry: LogIndex) {
+    loop {
+        let views = links.views();
+        if views.iter().all(|view| matches!(view.journal, JournalView::Absent)) {
+            return;
+        }
+        let mut calls = FuturesUnordered::new();
+        for view in views {
+            let has_copy = matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
+            if let Some(client) = view.client.filter(|_| has_copy) {
+                // A dropped call would reset its stream, and many resets close the connection that carries the HTLCs.
+                calls.push(task::spawn(async move { client.await_log(entry).await.unwrap_or(false) }));
+            }
+        }
+        while let Some(is_stored) = calls.next().await {
+            if matches!(is_stored, Ok(true)) {
+                return;
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::Instant;
+
+    /// Returns the time until `settle_index` is released, if a check takes the longest time and covers `covered`.
+    async fn wait_for(checks: &Arc<CopyChecks>, settle_index: u64, covered: u64) -> Duration {
+        let start = Instant::now();
+        let check = async move {
+            sleep(CHECK_MAX).await;
+            covered
+        };
+        Arc::clone(checks).release(settle_index, check.boxed()).await;
+        start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_settlements_shares_one_check_and_only_a_later_one_waits_again() {
+        let checks = Arc::<CopyChecks>::default();
+        let burst = futures::future::join_all((1..=20).map(|index| wait_for(&checks, index, 20))).await;
+        assert!(burst.iter().all(|waited| (CHECK_MAX..2 * CHECK_MAX).contains(waited)), "{burst:?}");
+        assert_eq!(wait_for(&checks, 20, 21).await, Duration::ZERO);
+        assert!(!checks.is_released(21));
+        assert!(wait_for(&checks, 21, 21).await >= CHECK_MAX);
+    }
+}
