@@ -58,11 +58,12 @@ pub struct Channel {
     /// The height at which the last output was resolved.
     #[serde(default)]
     pub resolved_height: u32,
-    /// The base of the inbound fee that the node announces. A negative fee is a discount.
-    #[serde(default)]
+    /// The base of the inbound fee that the node announces. A negative fee is a discount. The journal lacks it,
+    /// because its format is released.
+    #[serde(skip)]
     pub inbound_base_msat: i32,
     /// The rate of that fee.
-    #[serde(default)]
+    #[serde(skip)]
     pub inbound_rate_ppm: i32,
 }
 

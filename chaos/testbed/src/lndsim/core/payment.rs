@@ -37,8 +37,10 @@ pub(super) struct PaymentTerms {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PaymentHtlc {
     pub(super) chan_id: u64,
-    /// The amount for the receiver.
+    /// The amount for the receiver. The journal's format is released, so [`Payment::derive_amounts`] restores it.
+    #[serde(skip)]
     pub(super) amount_msat: u64,
+    #[serde(skip)]
     pub(super) fee_msat: u64,
     pub(super) expiry: u32,
     pub(super) sent_ms: u64,
@@ -72,6 +74,17 @@ impl PaymentHtlc {
 }
 
 impl Payment {
+    /// Gives the HTLCs of a payment from the journal their amounts and fees.
+    pub(in crate::lndsim) fn derive_amounts(&mut self) {
+        let mut amounts = Vec::new();
+        while amounts.len() < self.htlcs.len() {
+            amounts.extend(self.terms.parts(amounts.len()));
+        }
+        for (htlc, amounts) in self.htlcs.iter_mut().zip(amounts) {
+            (htlc.amount_msat, htlc.fee_msat) = amounts;
+        }
+    }
+
     /// Derives the status as LND does (payments/db/payment_status.go).
     pub(super) fn status(&self) -> PaymentStatus {
         match (self.htlc_in_flight(), self.settled().next(), self.failure) {

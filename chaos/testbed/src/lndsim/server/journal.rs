@@ -58,7 +58,11 @@ fn read(dir: &Path) -> Result<Vec<Record>, StartError> {
     while let Some((len, tail)) = rest.split_first_chunk::<LEN_BYTES>() {
         let len = u32::from_le_bytes(*len) as usize;
         let Some((record, tail)) = tail.split_at_checked(len) else { break };
-        records.push(postcard::from_bytes(record).map_err(|_| StartError::BadJournal(path.clone()))?);
+        let mut record = postcard::from_bytes(record).map_err(|_| StartError::BadJournal(path.clone()))?;
+        if let Record::Payment(payment) = &mut record {
+            payment.derive_amounts();
+        }
+        records.push(record);
         rest = tail;
     }
     Ok(records)
