@@ -295,6 +295,19 @@ fn a_hold_invoice_whose_acceptance_reached_no_journal_is_accepted_again_after_it
 }
 
 #[test]
+fn a_flood_of_refusals_fails_no_part_that_was_accepted_before_the_restore() {
+    let mut old = raised(2);
+    old.add(1, InvoiceKind::Hold, 1000);
+    let mut restore = Restore::backup_of(&old);
+    restore.journal(&old, 1, &[key(1, 1), key(2, 1)]);
+    let (mut new, _) = restore.run();
+    (10..500).for_each(|htlc_id| crate::refusals::refuse(&mut new, htlc_id));
+    assert!(new.state.is_refused(&key(1, 1)));
+    (1..=2).for_each(|number| new.hold(number, hold_part(1, 1, 500)));
+    assert!(new.state.is_committed(&hash(1)));
+}
+
+#[test]
 fn in_a_gap_only_pending_htlcs_with_enough_blocks_revive_a_hold_invoice() {
     let mut old = raised(2);
     old.add(1, InvoiceKind::Hold, 1000);

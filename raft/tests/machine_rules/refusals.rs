@@ -15,7 +15,7 @@ fn refused(htlc_id: u64) -> RefusedHtlc {
     RefusedHtlc { chan_id: 7, htlc_id, incoming_expiry: EXPIRY }
 }
 
-fn refuse(world: &mut MachineHarness, htlc_id: u64) {
+pub(crate) fn refuse(world: &mut MachineHarness, htlc_id: u64) {
     let session = world.session(1);
     assert_eq!(world.run(report(session, vec![refused(htlc_id)])), Reply::Done);
 }

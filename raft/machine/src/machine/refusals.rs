@@ -44,6 +44,11 @@ struct ChannelRefusals {
 }
 
 impl Refusals {
+    /// Returns whether the HTLC is refused by its own index, rather than by its channel's floor.
+    pub(super) fn names(&self, key: &CircuitKey) -> bool {
+        self.0.get(&(key.node, key.chan_id)).is_some_and(|channel| channel.htlc_ids.contains(&key.htlc_id))
+    }
+
     pub(super) fn contains(&self, key: &CircuitKey) -> bool {
         let channel = self.0.get(&(key.node, key.chan_id));
         channel.is_some_and(|channel| key.htlc_id < channel.floor || channel.htlc_ids.contains(&key.htlc_id))

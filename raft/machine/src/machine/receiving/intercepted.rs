@@ -112,10 +112,12 @@ impl ReceivingHandler<'_> {
             final_state: FinalState::Open,
             decided_at_index: 0,
         };
-        let checked = if self.refusals.contains(&key) {
+        let checked = if self.refusals.names(&key) {
             Err(JoinRefusal::GivenUp)
         } else if self.join_proved_set(htlc.clone(), proposed) {
             return;
+        } else if self.refusals.contains(&key) && !self.may_be_accepted_before_restore(&key, proposed) {
+            Err(JoinRefusal::GivenUp)
         } else {
             self.check_new(key, proposed)
         };
@@ -135,6 +137,13 @@ impl ReceivingHandler<'_> {
         htlc.decided_at_index = self.core.applied.index;
         self.records().insert_htlc(htlc);
         self.step.nodes.insert(key.node);
+    }
+
+    /// A flood of refusals must not fail such an HTLC, because the rest of its payment may be settled.
+    fn may_be_accepted_before_restore(&self, key: &CircuitKey, proposed: &ProposedHtlc) -> bool {
+        matches!(self.admission(key, proposed), Admission::Wait | Admission::PendingHold(_))
+            || self.sets().is_set_in_doubt(&proposed.hash)
+            || self.is_protected(&proposed.hash)
     }
 
     /// Checks whether a new HTLC may join a set, and fails the parts that give way to it. For the first HTLC of a
