@@ -275,7 +275,7 @@ mod slow {
         world.pay_settled(PaymentPlan::new("other", &other.0, 1).only_through(reachable)).await;
         world.wait_state(other.1, InvoiceState::Settled).await;
         world.wait_state(given.1, InvoiceState::Open).await;
-        world.wait_status("so their payments wait", true).await;
+        world.wait_status("The payments of some invoices wait", true).await;
 
         world.cluster.restart_proxy(ALICE).await.unwrap();
         assert_eq!(first.await.unwrap().settled_msat() + second.await.unwrap().settled_msat(), AMOUNT_MSAT);
