@@ -26,7 +26,8 @@ use super::backoff::{Backoff, jitter};
 use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
 use super::journal::{FenceVerdicts, ReceiptSource, generation_source};
-use super::lnd_calls::finals::{self, HtlcUpdate};
+use super::lnd_calls::finals::HtlcUpdate;
+use super::lnd_calls::resolution_tasks::ResolutionTasks;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
 use super::lnd_calls::{claims, discounts, rescue};
 use super::node_locks::NodeLock;
@@ -135,7 +136,7 @@ pub(super) struct Supervisor {
     /// Whether `stream` was opened with a macaroon that has since been replaced.
     has_old_macaroon: bool,
     held_since: Option<Instant>,
-    findings: Option<(mpsc::Receiver<HtlcUpdate>, AbortOnDropHandle<()>)>,
+    findings: Option<ResolutionTasks>,
     open_at: Instant,
     /// Whether the stream was already reopened without a delay after LND ended it. That is allowed only once in a row.
     reopened: bool,
@@ -362,7 +363,7 @@ impl Supervisor {
 
     /// Reports to the core that LND has responded after a process stall, once all earlier HTLC events are passed on.
     fn heard(&mut self, number: u64) {
-        while let Some(finding) = self.findings.as_mut().and_then(|(findings, _)| findings.try_recv().ok()) {
+        while let Some(finding) = self.findings.as_mut().and_then(|tasks| tasks.updates.try_recv().ok()) {
             self.finding(finding);
         }
         self.with_core(|core, state, now| core.heard(number, state, now));
@@ -489,7 +490,7 @@ impl Supervisor {
             }
             _ => {}
         }
-        self.client = None;
+        (self.client, self.findings) = (None, None);
         self.parts.connection.lost();
         self.reaches(false);
         self.metrics.room(InboundLiquidity::default());
@@ -592,11 +593,9 @@ impl Supervisor {
     }
 }
 
-async fn next_findings(
-    findings: &mut Option<(mpsc::Receiver<HtlcUpdate>, AbortOnDropHandle<()>)>,
-) -> Option<Vec<HtlcUpdate>> {
-    let Some((from, _)) = findings else { return std::future::pending().await };
+async fn next_findings(findings: &mut Option<ResolutionTasks>) -> Option<Vec<HtlcUpdate>> {
+    let Some(tasks) = findings else { return std::future::pending().await };
     let mut found = Vec::new();
-    let taken = from.recv_many(&mut found, EVENTS_PER_TURN).await;
+    let taken = tasks.updates.recv_many(&mut found, EVENTS_PER_TURN).await;
     (taken > 0).then_some(found)
 }

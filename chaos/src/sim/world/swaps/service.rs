@@ -94,7 +94,7 @@ pub(super) fn wait_for_final_state(
             (client.invoice(hash).await.ok()??.state() == state).then_some(())
         })
     };
-    // On the worst networks a link moves every few seconds, and each new owner starts its lookups again.
+    // The verification reads hundreds of blocks one after another, which is slow on the worst networks.
     wait().or_else(|_| wait())
 }
 

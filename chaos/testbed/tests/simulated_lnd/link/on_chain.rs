@@ -1,16 +1,19 @@
-//! Tests that a link proves the claim of an HTLC whose zero-conf channel was opened and closed between two lookups.
+//! Tests that a link proves the claim of an HTLC on chain, also if its zero-conf channel was opened and closed between
+//! two lookups, or if the link moves.
 
 use super::lnd::{TestLnd, until};
 use super::payments::{AMOUNT, TIME, TestScreener, hash, htlc};
+use super::takeover::ReplicaView;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, ForceCloseRequest, MineBlocksRequest, OpenChannelRequest, SetStageLimitRequest, Stage,
 };
-use mux_raft::consensus::Consensus as _;
+use mux_raft::consensus::Consensus;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::model::InvoiceState;
 use mux_testbed::lndsim::core::Command;
 use muxd::link::{LinkPhase, Links};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// LND's first alias scid.
 const ALIAS: u64 = 16_000_000 << 40;
@@ -24,8 +27,12 @@ struct ClaimFixture {
 impl ClaimFixture {
     /// Starts a link that knows only what the Raft log has.
     async fn start(lnd: TestLnd, log: Arc<LocalConsensus>) -> Self {
-        let links =
-            Links::start(lnd.links_config(), Arc::clone(&log) as _, Arc::new(TestScreener::default()));
+        let replica = Arc::clone(&log);
+        Self::start_on(lnd, log, replica).await
+    }
+
+    async fn start_on(lnd: TestLnd, log: Arc<LocalConsensus>, replica: Arc<dyn Consensus>) -> Self {
+        let links = Links::start(lnd.links_config(), replica, Arc::new(TestScreener::default()));
         until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;
         Self { lnd, log, links }
     }
@@ -98,6 +105,30 @@ async fn a_claim_on_a_short_lived_zero_conf_channel_is_proved_without_pending_ch
     // A new stream looks the HTLCs up at once.
     rig.lnd.run(Command::EndStream);
     rig.until_proved(1).await;
+}
+
+/// Otherwise no verification would ever end while the link moves more often than an owner can read the blocks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_loses_the_link_while_it_reads_blocks_still_proves_the_claim() {
+    let log = Arc::new(LocalConsensus::new(1, TIME));
+    let replica = ReplicaView::new(&log, 1);
+    let rig = ClaimFixture::start_on(TestLnd::start().await, log, Arc::clone(&replica) as _).await;
+    rig.pay_and_close(1).await;
+    rig.mine(6);
+    rig.lnd.stall_backend(true);
+    let reads = || rig.lnd.node.admitted_calls("/chainrpc.ChainKit/GetBlockHash");
+    let before = reads();
+    rig.lnd.run(Command::EndStream);
+    until("the link owner waits for a block", || reads() > before).await;
+
+    // Replica 2 does not run, so only the former owner can find the proof.
+    replica.stays.store(true, Ordering::SeqCst);
+    let assign = mux_raft::machine::Command::AssignLink { node: rig.lnd.pubkey(), replica: Some(2) };
+    rig.log.propose(assign, None).await.unwrap();
+    until("the former owner releases the stream", || !rig.lnd.has_interceptor()).await;
+    rig.lnd.stall_backend(false);
+    rig.until_proved(1).await;
+    assert!(!rig.lnd.has_interceptor(), "the link has moved back");
 }
 
 #[tokio::test(flavor = "multi_thread")]

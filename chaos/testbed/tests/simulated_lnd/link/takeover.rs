@@ -20,13 +20,13 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
 /// One replica's view of a shared Raft log.
-struct ReplicaView {
+pub(super) struct ReplicaView {
     log: Arc<LocalConsensus>,
     status: watch::Sender<RaftStatus>,
     /// Whether read barriers fail, as on a replica that has not caught up.
     behind: AtomicBool,
     /// Whether `AssignLink` proposals fail, so that no link can move.
-    stays: AtomicBool,
+    pub(super) stays: AtomicBool,
     awaited: watch::Sender<TakeoverRequests>,
     /// The replicas that appear to have crashed.
     gone: watch::Sender<BTreeSet<ReplicaId>>,
@@ -35,7 +35,7 @@ struct ReplicaView {
 }
 
 impl ReplicaView {
-    fn new(log: &Arc<LocalConsensus>, id: ReplicaId) -> Arc<Self> {
+    pub(super) fn new(log: &Arc<LocalConsensus>, id: ReplicaId) -> Arc<Self> {
         let voter = Member { address: "local".into(), voter: true, ..Member::default() };
         let status = RaftStatus {
             id,

@@ -42,12 +42,13 @@ pub(super) struct OnChainClaim {
 /// Verifies the on-chain HTLCs that the resolution lookups (`finals`) publish. This is a separate task because it waits
 /// for LND's chain backend.
 pub(super) async fn verify(
-    client: &LndClient,
-    blocking: &BlockingRunner,
+    client: LndClient,
+    blocking: BlockingRunner,
     mut published: watch::Receiver<Vec<OnChainClaim>>,
-    findings: &mpsc::Sender<HtlcUpdate>,
+    findings: mpsc::Sender<HtlcUpdate>,
 ) {
-    let mut verifier = ClaimVerifier { blocks: BlockReader { client, blocking }, scans: BTreeMap::new() };
+    let blocks = BlockReader { client: &client, blocking: &blocking };
+    let mut verifier = ClaimVerifier { blocks, scans: BTreeMap::new() };
     while published.changed().await.is_ok() {
         let claims = published.borrow_and_update().clone();
         verifier.scans.retain(|chan_id, _| claims.iter().any(|claim| claim.htlc.key.chan_id == *chan_id));

@@ -4,10 +4,9 @@
 //! is not missed. It repeats the lookups from the applied state on every reconnect and on a timer, so no result depends
 //! on LND sending an event.
 
-use super::claims::{self, OnChainClaim};
+use super::claims::OnChainClaim;
 use crate::link::core::HtlcId;
 use mux_proto::lnrpc::LookupHtlcResolutionResponse;
-use mux_raft::blocking::BlockingRunner;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
@@ -33,28 +32,25 @@ pub(crate) enum HtlcUpdate {
     OnChain(HtlcId),
 }
 
-/// Sends HTLC events and resolutions to `findings` until its receiver is dropped.
-pub(crate) async fn follow(
+/// Sends HTLC events and resolutions to `findings` until its receiver is dropped, and publishes the HTLCs that need
+/// verification in `claims`.
+pub(super) async fn follow(
     client: LndClient,
     consensus: Arc<dyn Consensus>,
-    blocking: BlockingRunner,
     node: NodePubkey,
     interval: Duration,
+    claims: watch::Sender<Vec<OnChainClaim>>,
     findings: mpsc::Sender<HtlcUpdate>,
 ) {
     let (client, consensus, findings) = (&client, &*consensus, &findings);
-    let (claims, published) = watch::channel(Vec::new());
     let mut follower =
         ResolutionTracker { client, consensus, node, findings, claims, unlisted: BTreeSet::new() };
-    let following = async move {
-        while !findings.is_closed() {
-            if let Err(error) = follower.follow_once(interval).await {
-                tracing::debug!(front_node = %node.short(), %error, "the HTLC event subscription failed; retrying");
-            }
-            sleep(SUBSCRIBE_RETRY).await;
+    while !findings.is_closed() {
+        if let Err(error) = Box::pin(follower.follow_once(interval)).await {
+            tracing::debug!(front_node = %node.short(), %error, "the HTLC event subscription failed; retrying");
         }
-    };
-    tokio::join!(Box::pin(following), Box::pin(claims::verify(client, &blocking, published, findings)));
+        sleep(SUBSCRIBE_RETRY).await;
+    }
 }
 
 struct ResolutionTracker<'a> {

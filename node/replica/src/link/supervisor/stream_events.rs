@@ -1,7 +1,6 @@
 //! Handles the items that arrive on the interceptor stream, and the end of the stream.
 
 use super::*;
-use muxd_common::task;
 
 impl Supervisor {
     pub(super) fn stream_items(&mut self, items: Vec<StreamItem>) {
@@ -68,12 +67,11 @@ impl Supervisor {
 
     pub(super) fn follow_resolutions(&mut self) {
         let Some(client) = self.client.clone() else { return };
-        let (to, from) = mpsc::channel(EVENTS_QUEUED_MAX);
-        let lookups = self.parts.config.timing.lookup_interval;
-        let consensus = Arc::clone(&self.parts.consensus);
-        let task =
-            finals::follow(client, consensus, self.jobs.blocking.clone(), self.parts.front.node, lookups, to);
-        self.findings = Some((from, AbortOnDropHandle::new(task::spawn(task))));
+        let blocking = self.jobs.blocking.clone();
+        let tasks =
+            self.findings.get_or_insert_with(|| ResolutionTasks::new(client, blocking, EVENTS_QUEUED_MAX));
+        let interval = self.parts.config.timing.lookup_interval;
+        tasks.start_lookups(Arc::clone(&self.parts.consensus), self.parts.front.node, interval);
     }
 
     pub(super) fn stream_ended(&mut self, error: &LndError) {
@@ -129,7 +127,9 @@ impl Supervisor {
     pub(super) fn close_stream(&mut self) {
         let Some(stream) = self.stream.take() else { return };
         self.has_old_macaroon = false;
-        self.findings = None;
+        if let Some(tasks) = &mut self.findings {
+            tasks.stop_lookups();
+        }
         self.held_since = None;
         self.successor = None;
         if stream.held {
