@@ -61,6 +61,27 @@ fn a_silent_leader_is_replaced_within_half_a_second_and_calls_stop_waiting_for_i
 }
 
 #[test]
+fn followers_that_wait_for_their_turn_do_not_split_the_vote_after_a_silent_leader() {
+    simulate(async {
+        let mut cluster = Cluster::prepare(5);
+        // Every election timeout that openraft can draw is shorter than the 350 ms that it takes to detect the silence.
+        cluster.configure(|config| config.timing.election_max = Duration::from_millis(340));
+        cluster.start_all().await;
+        sleep(CONNECT_TIME).await;
+        let leader = cluster.leader().await;
+        let (term, follower) = (cluster.status(leader).term, leader % 5 + 1);
+        cluster.net.silence(leader, &cluster.members[&leader]);
+        eventually("another replica leads", || {
+            cluster.status(follower).leader.is_some_and(|id| id != leader)
+        })
+        .await;
+        assert_eq!(cluster.status(follower).term, term + 1, "the first election must succeed");
+        cluster.kill(leader).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
 fn a_silent_follower_is_reported_within_half_a_second_and_causes_no_election() {
     simulate(async {
         let (mut cluster, leader, others) = start_connected(3).await;

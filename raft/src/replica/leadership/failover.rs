@@ -132,12 +132,12 @@ impl Failover {
         let turn = order.iter().position(|id| *id == self.local.id).and_then(|turn| u32::try_from(turn).ok());
         let turn = turn.unwrap_or(0);
         if turn > 0 {
-            // Another replica starts the first election, so this call only ends the leader's lease locally.
-            self.end_lease((leader, term), first, last).await;
+            // Keep the lease meanwhile; the candidate's vote request overrides it. Without the lease, openraft's own
+            // election timeout may have passed already, and this replica would split the vote.
             sleep(TURN.saturating_mul(turn)).await;
         }
         if let Some(last) = self.follows(leader, term).await {
-            self.end_lease((leader, term), self.local.id, last).await;
+            self.campaign((leader, term), last).await;
         }
         sleep(ANOTHER).await;
         if self.local.leader().is_none() && self.may_vote() {
@@ -176,9 +176,9 @@ impl Failover {
         answer.lost.then(|| answer.last_log_id.map(|last| log_id(last.term, last.index)))
     }
 
-    /// Ends the dead leader's lease on this replica. If this replica is `next`, also starts an election that ignores
-    /// the lease.
-    async fn end_lease(&self, (leader, term): (ReplicaId, u64), next: ReplicaId, last: Option<LogId>) {
+    /// Ends the dead leader's lease on this replica, and starts an election that ignores the lease on the others.
+    async fn campaign(&self, (leader, term): (ReplicaId, u64), last: Option<LogId>) {
+        let next = self.local.id;
         let request = TransferLeaderRequest::<TypeConfig>::new(vote(term, leader, true), next, last);
         let taken = self.local.raft.handle_transfer_leader(request).await;
         tracing::debug!(leader, term, next, ?taken, "ending the leader's lease early");
