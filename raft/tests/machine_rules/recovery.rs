@@ -2,6 +2,7 @@
 
 mod fenced_settles;
 mod owners;
+mod refused_htlcs;
 
 use super::*;
 use mux_raft::archive::{Archive as _, MemoryArchive};
@@ -302,7 +303,8 @@ fn a_flood_of_refusals_fails_no_part_that_was_accepted_before_the_restore() {
     restore.journal(&old, 1, &[key(1, 1), key(2, 1)]);
     let (mut new, _) = restore.run();
     (10..500).for_each(|htlc_id| crate::refusals::refuse(&mut new, htlc_id));
-    assert!(new.state.is_refused(&key(1, 1)));
+    let unrelated = issued_by(&new, whole_htlc(2, 2));
+    assert_eq!(new.judge(1, unrelated), Verdict::Fail(FailReason::MppTimeout));
     (1..=2).for_each(|number| new.hold(number, hold_part(1, 1, 500)));
     assert!(new.state.is_committed(&hash(1)));
 }

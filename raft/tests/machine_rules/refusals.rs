@@ -62,11 +62,34 @@ fn a_flood_of_refusals_takes_bounded_space_and_is_kept_until_it_has_expired() {
     assert_eq!(sizes[0], sizes[1]);
     for (height, is_kept) in [(EXPIRY + FAIL_KEPT_BLOCKS, true), (EXPIRY + FAIL_KEPT_BLOCKS + 1, false)] {
         world.blocks(height);
-        assert_eq!([1_000, 2_000, 2_001].map(|id| world.state.is_refused(&key(1, id))), [is_kept; 3]);
+        let is_refused = |htlc_id| world.clone().judge(1, whole_htlc(1, htlc_id)) == REFUSED;
+        assert_eq!([1_000, 2_000, 2_001].map(is_refused), [is_kept; 3]);
     }
     refuse(&mut world, 3_000);
     world.pass(1_000);
     assert!(world.state.is_refused(&key(1, 3_000)), "the link must see the refusal of an expired HTLC");
+}
+
+#[test]
+fn a_flood_of_refusals_fails_no_part_of_a_payment_that_lnd_shows_as_settled() {
+    let mut world = raised(2);
+    world.hold(2, part(1, 1, 400, 1000));
+    restore(&mut world);
+    (1..=2).for_each(|number| connect(&mut world, number));
+    (10..500).for_each(|htlc_id| refuse(&mut world, htlc_id));
+    world.end(2, 1, FinalOutcome::Settled);
+    assert_eq!(world.judge(1, part(1, 2, 600, 1000)), Verdict::Settle);
+}
+
+#[test]
+fn a_removed_node_keeps_its_refusals_until_they_have_expired() {
+    let mut world = raised(2);
+    refuse(&mut world, 5);
+    assert_eq!(world.run(Command::RemoveFrontNode { node: node(1), force: false }), Reply::Done);
+    for (height, is_kept) in [(EXPIRY + FAIL_KEPT_BLOCKS, true), (EXPIRY + FAIL_KEPT_BLOCKS + 1, false)] {
+        world.blocks(height);
+        assert_eq!(world.state.is_refused(&key(1, 5)), is_kept);
+    }
 }
 
 #[test]

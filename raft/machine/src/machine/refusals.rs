@@ -13,7 +13,7 @@ use super::receiving::channel_share::CHANNEL_SLOTS_MAX;
 use super::state::State;
 use crate::types::{BlockHeight, CircuitKey, NodePubkey};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of refused HTLCs in one link report. Keeps an entry below the log store's 7 KB limit.
 pub const REFUSALS_PER_ENTRY_MAX: usize = 128;
@@ -35,9 +35,10 @@ pub(super) struct Refusals(BTreeMap<(NodePubkey, u64), ChannelRefusals>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct ChannelRefusals {
-    /// The highest refused indexes, at most as many as a channel can have pending.
-    htlc_ids: BTreeSet<u64>,
-    /// All lower indexes count as refused. This replaces the indexes that no longer fit into `htlc_ids`.
+    /// The latest refusals, oldest first, at most as many as a channel can have pending. A peer that keeps a failed
+    /// HTLC pending withholds its revocation, so it cannot add the HTLCs that would displace that refusal.
+    htlc_ids: VecDeque<u64>,
+    /// Above every index that no longer fits into `htlc_ids`. A lower index is failed, except after a restore.
     floor: u64,
     /// The height by which all refused HTLCs have expired.
     expiry: BlockHeight,
@@ -49,9 +50,8 @@ impl Refusals {
         self.0.get(&(key.node, key.chan_id)).is_some_and(|channel| channel.htlc_ids.contains(&key.htlc_id))
     }
 
-    pub(super) fn contains(&self, key: &CircuitKey) -> bool {
-        let channel = self.0.get(&(key.node, key.chan_id));
-        channel.is_some_and(|channel| key.htlc_id < channel.floor || channel.htlc_ids.contains(&key.htlc_id))
+    pub(super) fn is_below_floor(&self, key: &CircuitKey) -> bool {
+        self.0.get(&(key.node, key.chan_id)).is_some_and(|channel| key.htlc_id < channel.floor)
     }
 }
 
@@ -64,10 +64,11 @@ impl Command {
 }
 
 impl State {
-    /// Returns whether the state machine fails this HTLC if it is proposed. A record of the HTLC takes precedence.
+    /// Returns whether the state machine fails this HTLC if it is proposed, even after a restore. A record of the HTLC
+    /// takes precedence.
     #[must_use]
     pub fn is_refused(&self, key: &CircuitKey) -> bool {
-        self.refusals.contains(key)
+        self.refusals.names(key)
     }
 
     pub(super) fn refuse_htlcs(&mut self, step: &mut ApplyEffects, node: NodePubkey, htlcs: &[RefusedHtlc]) {
@@ -76,17 +77,19 @@ impl State {
         for htlc in htlcs {
             let channel = self.refusals.0.entry((node, htlc.chan_id)).or_default();
             channel.expiry = channel.expiry.max(htlc.incoming_expiry).max(height);
-            channel.htlc_ids.insert(htlc.htlc_id);
+            channel.htlc_ids.retain(|known| *known != htlc.htlc_id);
+            channel.htlc_ids.push_back(htlc.htlc_id);
             if channel.htlc_ids.len() > usize::from(CHANNEL_SLOTS_MAX)
-                && let Some(lowest) = channel.htlc_ids.pop_first()
+                && let Some(oldest) = channel.htlc_ids.pop_front()
             {
-                channel.floor = channel.floor.max(lowest.saturating_add(1));
+                channel.floor = channel.floor.max(oldest.saturating_add(1));
             }
             step.nodes.insert(node);
         }
     }
 
-    /// Drops the channels whose refused HTLCs have all expired, and so are too late to join a set.
+    /// Drops the channels whose refused HTLCs have all expired, and so are too late to join a set. A removed node keeps
+    /// its refusals until then, because it can be added again.
     pub(super) fn forget_refusals(&mut self) {
         let heights = HeightView::of(&self.core, &self.extended, &self.index);
         self.refusals.0.retain(|(node, _), channel| {

@@ -116,7 +116,7 @@ impl ReceivingHandler<'_> {
             Err(JoinRefusal::GivenUp)
         } else if self.join_proved_set(htlc.clone(), proposed) {
             return;
-        } else if self.refusals.contains(&key) && !self.may_be_accepted_before_restore(&key, proposed) {
+        } else if self.refusals.is_below_floor(&key) && !self.may_be_accepted_before_restore(&key, proposed) {
             Err(JoinRefusal::GivenUp)
         } else {
             self.check_new(key, proposed)
@@ -142,7 +142,6 @@ impl ReceivingHandler<'_> {
     /// A flood of refusals must not fail such an HTLC, because the rest of its payment may be settled.
     fn may_be_accepted_before_restore(&self, key: &CircuitKey, proposed: &ProposedHtlc) -> bool {
         matches!(self.admission(key, proposed), Admission::Wait | Admission::PendingHold(_))
-            || self.sets().is_set_in_doubt(&proposed.hash)
             || self.is_protected(&proposed.hash)
     }
 
