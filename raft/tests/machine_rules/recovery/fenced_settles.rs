@@ -41,7 +41,9 @@ fn a_second_payment_waits_until_the_htlc_is_withdrawn_from_the_fenced_replica() 
     new.propose(2, stored(1, 1));
     assert_eq!(new.state_of(1), InvoiceState::Open);
     assert_eq!(new.state.awaited_proxies(), [PROXY].into());
+    assert!(new.state.awaits_earlier_htlcs(&node(2), hash(1)));
     withdraw(&mut new);
+    assert!(!new.state.awaits_earlier_htlcs(&node(2), hash(1)));
     assert!(new.state.awaited_proxies().is_empty());
     assert_eq!(new.judge(2, stored(1, 1)), Verdict::Settle);
 }

@@ -12,13 +12,34 @@ use mux_raft::machine::{State, level};
 use mux_raft::types::CircuitKey;
 
 /// Returns whether the HTLC is validated without the hint's fee, so that a changed discount cannot reject it. Either
-/// it has passed that check before, or it is on chain: LND has then dropped the channel's policy, and the state machine
-/// accepts the HTLC only for a payment from before a restore.
+/// it may have passed that check before, or it is on chain: LND has then dropped the channel's policy, and the state
+/// machine accepts the HTLC only for a payment from before a restore.
 pub(super) fn is_fee_waived(key: &CircuitKey, entry: &OutstandingHtlc, state: &State) -> bool {
-    entry.proposed || entry.on_chain || state.htlc(key).is_some()
+    entry.proposed || entry.has_fee_waiver || entry.on_chain || state.htlc(key).is_some()
 }
 
 impl LinkCore {
+    /// Returns whether an HTLC whose discount is too small may be failed back now. If the cluster before a restore may
+    /// have accepted it under a larger discount, validates it again without the fee: its other parts may be settled.
+    pub(super) fn may_reject_underpaid(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) -> bool {
+        let key = self.key(htlc);
+        let Some(entry) = self.stream.as_ref().and_then(|stream| stream.outstanding.get(&htlc)) else {
+            return false;
+        };
+        let hash = entry.hash;
+        if entry.has_fee_waiver || self.is_new(htlc, entry.is_first) {
+            return self.ensure_refused(htlc, state);
+        }
+        if !state.may_lack_accepted_htlc(&key, hash) {
+            return !state.awaits_earlier_htlcs(&key.node, hash) && self.ensure_refused(htlc, state);
+        }
+        if let Some(entry) = self.stream.as_mut().and_then(|stream| stream.outstanding.get_mut(&htlc)) {
+            entry.has_fee_waiver = true;
+        }
+        self.screen(htlc, state, now);
+        false
+    }
+
     /// Takes the next step for an HTLC whose discount covers the missing fee, or could not be read. The caller waits
     /// until LND has confirmed the HTLC, which also shows whether it is new.
     pub(super) fn advance_discounted(

@@ -79,6 +79,7 @@ impl LinkCore {
             stage: HtlcStage::Waiting,
             proposed,
             awaits_refusal: false,
+            has_fee_waiver: false,
             proposal: None,
             records: CustomRecords::default(),
             retry_at: 0,
@@ -227,7 +228,7 @@ impl LinkCore {
             HtlcStage::Rejected { failure, cause } if may_fail && (!in_doubt || is_late) => {
                 let action = ResponseAction::Reject { failure: failure.clone(), cause: *cause };
                 // A later discount can cover a missing fee. All other checks give a replay the same result.
-                if *cause != RejectCause::IncomingAmount || self.ensure_refused(htlc, state) {
+                if *cause != RejectCause::IncomingAmount || self.may_reject_underpaid(htlc, state, now) {
                     self.answer(htlc, action, state, now);
                 }
             }

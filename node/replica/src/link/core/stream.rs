@@ -83,6 +83,8 @@ pub(super) struct OutstandingHtlc {
     pub(super) proposed: bool,
     /// Whether the link gives the HTLC up once a link report has recorded it as refused.
     pub(super) awaits_refusal: bool,
+    /// Whether the HTLC lacks a part of the hint's fee, but the cluster before a restore may have accepted it.
+    pub(super) has_fee_waiver: bool,
     /// The HTLC's entry for the `OfferHtlcs` command.
     pub(super) proposal: Option<Box<ProposedHtlc>>,
     /// The payer's custom records, which are proposed with the HTLC.

@@ -9,10 +9,11 @@
 
 use super::Recovery;
 use crate::machine::command::ProposedHtlc;
+use crate::machine::front_nodes::FrontNodeView;
 use crate::machine::model::{DetailsCause, Invoice, InvoiceKind, InvoiceState, LND_INTERCEPT_DELTA};
 use crate::machine::receiving::ReceivingHandler;
 use crate::machine::receiving::intercepted::is_on_chain;
-use crate::machine::state::StateSinceLevel1;
+use crate::machine::state::{State, StateSinceLevel1};
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
 
@@ -92,6 +93,29 @@ impl Recovery {
     ) -> bool {
         self.is_earlier_open_hold(core, hash) && (self.pending.contains_key(hash) || !self.gaps.is_empty())
     }
+
+    fn awaits_fenced_settle(&self, nodes: FrontNodeView<'_>, hash: PaymentHash) -> bool {
+        !self.lineage.is_wait_ended && self.unresolved_at(hash).any(|node| nodes.front_node(node).is_some())
+    }
+}
+
+impl State {
+    /// Returns whether an earlier generation may have accepted this HTLC, which the state lacks: it is pending, or its
+    /// payment had begun in the backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_lack_accepted_htlc(&self, key: &CircuitKey, hash: PaymentHash) -> bool {
+        let began_before = |time_ms| self.sets_of(&hash).any(|set| set.started_at_ms <= time_ms);
+        self.recovery.pending.get(&hash).is_some_and(|keys| keys.contains_key(key))
+            || self.restored().is_some_and(|restored| began_before(restored.time_ms))
+    }
+
+    /// Returns whether a journal or this node can still show that an earlier generation accepted an HTLC of this payment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_earlier_htlcs(&self, node: &NodePubkey, hash: PaymentHash) -> bool {
+        self.recovery.awaits_check(node) || self.recovery.awaits_fenced_settle(self.nodes(), hash)
+    }
 }
 
 impl ReceivingHandler<'_> {
@@ -133,8 +157,7 @@ impl ReceivingHandler<'_> {
 
     /// Returns whether a front node's journal can still show that a fenced cluster has settled this invoice.
     pub(in crate::machine) fn awaits_fenced_settle(&self, hash: PaymentHash) -> bool {
-        !self.recovery.lineage.is_wait_ended
-            && self.recovery.unresolved_at(hash).any(|node| self.nodes().front_node(node).is_some())
+        self.recovery.awaits_fenced_settle(self.nodes(), hash)
     }
 
     /// Forgets the pending HTLCs that LND has replayed, or that are too close to their expiry to be accepted.

@@ -88,6 +88,25 @@ fn an_accepted_htlc_is_settled_after_the_discount_was_withdrawn() {
 }
 
 #[test]
+fn a_part_that_a_backup_lacks_is_settled_after_the_discount_was_withdrawn() {
+    let half = |index| HtlcRequest { outgoing_requested_chan_id: FEE_SCID, ..request(1, index, AMOUNT / 2) };
+    let mut rig = with_hint_fee(Discount::Covers);
+    rig.deliver(half(0));
+    rig.close();
+    rig.pass(1_000);
+    rig.log.state().write(State::begin_anew);
+    rig.apply(Command::AssignLink { node: NODE, replica: Some(ME) });
+    (rig.discount, rig.others_pending) = (Discount::TooSmall, BTreeSet::from([0, 1, 2]));
+    rig.open();
+    for replayed in [half(0), half(1), underpaid(2, 2)] {
+        rig.deliver(replayed);
+    }
+    rig.pass(1_000);
+    rig.sent.sort_unstable();
+    assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(1), "settle"), (htlc(2), "reject")]);
+}
+
+#[test]
 fn a_replay_of_an_htlc_whose_proposal_was_lost_is_proposed_again() {
     let mut rig = with_hint_fee(Discount::Covers);
     rig.keep_proposals = true;
