@@ -27,6 +27,8 @@ const UNKNOWN_NODE: &str = "the restore did not know this front node, and has no
 
 const MAY_BE_PRUNED: &str = "some receipts were skipped, because retention may have removed their invoices";
 
+const RECEIPT_MAY_BE_MISSING: &str = "a fenced cluster settled an HTLC, and its receipt may be missing";
+
 /// What to do with a receipt.
 #[derive(Clone, Copy)]
 enum ReceiptUse {
@@ -93,14 +95,10 @@ impl<'a> LateReader<'a> {
         self.finish().await
     }
 
-    /// Adds a gap if the receipt of a fenced cluster's settle may not have been written.
+    /// Adds a gap if a payment that followed the restore's read of the journal may be missing.
     async fn check_fenced_settles(mut self, status: &JournalStatus) -> Result<(), JournalError> {
-        let is_open = |kind| status.gaps.iter().any(|gap| gap.kind() == kind && gap.covered_after_ms == 0);
-        if !is_open(Kind::FencedSettle) || !(is_open(Kind::WriteFailed) || is_open(Kind::NoReceipt)) {
-            return Ok(());
-        }
-        self.causes = ["a fenced cluster settled an HTLC, and its receipt may be missing"].into();
-        self.finish().await
+        self.causes = causes_since_restore(&self.causes, &status.gaps);
+        if self.causes.is_empty() { Ok(()) } else { self.finish().await }
     }
 
     /// Ends the wait for a journal that the node does not have.
@@ -215,8 +213,8 @@ impl<'a> LateReader<'a> {
     }
 
     async fn add(&self, mut receipt: Receipt) -> Result<ReceiptUse, JournalError> {
-        let invoice = receipt.invoice.clone();
-        let judged = self.source.look_up(move |cell| judge(cell, &invoice)).await?;
+        let (node, invoice) = (self.source.node, receipt.invoice.clone());
+        let judged = self.source.look_up(move |cell| judge(cell, node, &invoice)).await?;
         let ReceiptUse::Add { are_numbers_free } = judged else { return Ok(judged) };
         if JournalRecord::Receipt(Box::new(receipt.clone())).encode().len() > RECEIPT_BYTES_MAX {
             receipt.parts.clear();
@@ -231,8 +229,24 @@ impl<'a> LateReader<'a> {
     }
 }
 
+/// Returns the causes of the gaps that a journal has gained since the restore read it. `found` has those of its records.
+fn causes_since_restore(found: &BTreeSet<&'static str>, gaps: &[JournalGap]) -> BTreeSet<&'static str> {
+    let is_open = |kind| gaps.iter().any(|gap| gap.kind() == kind && gap.covered_after_ms == 0);
+    let may_be_unwritten =
+        is_open(Kind::FencedSettle) && (is_open(Kind::WriteFailed) || is_open(Kind::NoReceipt));
+    let skipped = found.contains(MAY_BE_PRUNED).then_some(MAY_BE_PRUNED);
+    skipped.into_iter().chain(may_be_unwritten.then_some(RECEIPT_MAY_BE_MISSING)).collect()
+}
+
+/// Returns whether the cluster may never have read a receipt of this payment from the node's journal.
+fn may_be_unread(state: &State, node: NodePubkey, invoice: &Invoice) -> bool {
+    state.awaits_journal(&node)
+        || state.awaits_check(&node)
+        || state.unaccepted_fenced_payments(node).any(|(hash, _)| *hash == invoice.hash)
+}
+
 /// Decides whether the cluster needs an invoice's receipt, and whether no other invoice has its indexes.
-fn judge(cell: &StateCell, invoice: &Invoice) -> Result<ReceiptUse, ArchiveUnreadable> {
+fn judge(cell: &StateCell, node: NodePubkey, invoice: &Invoice) -> Result<ReceiptUse, ArchiveUnreadable> {
     let is_recorded = |known: &Invoice| {
         let awaits_preimage = known.state == InvoiceState::Settling && known.needs_preimage();
         known.state.is_decided() && known.is_same_payment(invoice) && !awaits_preimage
@@ -240,7 +254,9 @@ fn judge(cell: &StateCell, invoice: &Invoice) -> Result<ReceiptUse, ArchiveUnrea
     match cell.find_invoice(&invoice.hash)? {
         Some(known) if is_recorded(&known.invoice) => return Ok(ReceiptUse::Skip),
         None if cell.read(|state| state.may_have_pruned(invoice)) => {
-            return Ok(if invoice.state.is_decided() { ReceiptUse::Report } else { ReceiptUse::Skip });
+            let may_be_missing =
+                invoice.state.is_decided() && cell.read(|state| may_be_unread(state, node, invoice));
+            return Ok(if may_be_missing { ReceiptUse::Report } else { ReceiptUse::Skip });
         }
         _ => {}
     }
@@ -256,4 +272,22 @@ fn judge(cell: &StateCell, invoice: &Invoice) -> Result<ReceiptUse, ArchiveUnrea
         }
     }
     Ok(ReceiptUse::Add { are_numbers_free: true })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_skipped_receipt_of_a_fenced_cluster_leaves_a_gap_whether_or_not_a_write_failed() {
+        let gaps = [Kind::FencedSettle, Kind::WriteFailed]
+            .map(|kind| JournalGap { kind: kind.into(), ..JournalGap::default() });
+        let found = BTreeSet::from([MAY_BE_PRUNED, "a cause that the restore has reported"]);
+        assert_eq!(causes_since_restore(&found, &gaps[..1]), BTreeSet::from([MAY_BE_PRUNED]));
+        assert_eq!(
+            causes_since_restore(&found, &gaps),
+            BTreeSet::from([MAY_BE_PRUNED, RECEIPT_MAY_BE_MISSING])
+        );
+        assert!(causes_since_restore(&BTreeSet::new(), &gaps[..1]).is_empty());
+    }
 }
