@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const HINT_FEE_MSAT: u32 = 1_501;
-const GET_CHAN_INFO: &str = "/lnrpc.Lightning/GetChanInfo";
+pub(super) const GET_CHAN_INFO: &str = "/lnrpc.Lightning/GetChanInfo";
 
 async fn edge(lnd: &Lnd, request: ChanInfoRequest) -> Option<ChannelEdge> {
     lnd.client.call(GET_CHAN_INFO, request).await.ok()
 }
 
 /// Sets a front node's discount, and waits until the payer knows it.
-async fn announce(payer: &Lnd, front: &Lnd, base_msat: i32, rate_ppm: i32) {
+pub(super) async fn announce(payer: &Lnd, front: &Lnd, base_msat: i32, rate_ppm: i32) {
     let chan_point = payer.channel_with(front).await.channel_point;
     let is_known = || async {
         let edge =
@@ -49,7 +49,7 @@ async fn pay(network: &Network, front: &Lnd, fee_msat: u64) {
     .await;
 }
 
-fn reports_the_permission(status: &Value) -> bool {
+pub(super) fn reports_the_permission(status: &Value) -> bool {
     status["disabled_guarantees"].to_string().contains("cannot read channel policies")
 }
 

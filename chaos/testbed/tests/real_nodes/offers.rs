@@ -2,6 +2,7 @@
 
 mod calls;
 mod customer;
+mod discounts;
 mod faults;
 mod gossip;
 mod paying;
@@ -49,6 +50,14 @@ async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: 
         faults::refuse_a_payment(&net, &offer, front).await;
     }
     faults::claim_on_chain(&mut net, &offer, "carol").await;
+    net.end().await;
+}
+
+// Alice, who gives the discount, is the same LND on every CLN backend.
+scenario!([cln_26_06]: cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount);
+async fn cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount(backend: Backend) {
+    let net = OfferNetwork::start(backend).await;
+    Box::pin(discounts::through_alice(&net)).await;
     net.end().await;
 }
 
