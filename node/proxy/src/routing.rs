@@ -5,6 +5,7 @@
 //! resumes, pass through the interceptors in configuration order. The first interceptor that settles or fails an HTLC
 //! resolves it.
 //!
+//! * `interceptors` passes a forward from one interceptor to the next.
 //! * `firewall` limits the HTLCs that all interceptors resumed.
 //! * `replays` detects forwards that may be replays.
 //! * `failure_guard` withholds failures that would end LND's stream.
@@ -14,6 +15,7 @@
 mod cluster;
 mod failure_guard;
 mod firewall;
+mod interceptors;
 mod replays;
 #[cfg(test)]
 mod tests;
@@ -22,7 +24,7 @@ mod validation;
 use failure_guard::HarmfulFailDetector;
 use mux_machine::mutant::{Mutant, planted};
 use muxd_firewall::Firewall;
-use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker, guarded_resume};
+use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
@@ -381,113 +383,6 @@ impl HtlcRouter {
             let oldest = oldest.map_or(htlc.since, |oldest: Duration| oldest.min(htlc.since));
             (count.saturating_add(1), Some(oldest))
         })
-    }
-
-    fn serve_interceptor(&mut self, now: Duration, client: ClientId, place: usize) {
-        let mut turns = Vec::new();
-        for (key, htlc) in &self.htlcs {
-            match &htlc.stage {
-                // Deliver an on-chain HTLC to every interceptor, because any of them may have the preimage.
-                _ if htlc.is_on_chain => {
-                    self.outputs.push(RouterOutput::Deliver(client, Arc::clone(&htlc.request)));
-                }
-                HtlcStage::Interceptors(InterceptorChainProgress { at, asked: None, .. }) if *at == place => {
-                    turns.push(*key)
-                }
-                _ => {}
-            }
-        }
-        for key in turns {
-            self.ask_next(now, key);
-        }
-    }
-
-    /// Returns the HTLCs that this interceptor has not answered yet.
-    fn asked_of(&self, client: ClientId) -> Vec<HtlcId> {
-        let has = |htlc: &HeldHtlc| match &htlc.stage {
-            HtlcStage::Interceptors(InterceptorChainProgress { asked: Some((asked, _)), .. }) => {
-                *asked == client
-            }
-            _ => false,
-        };
-        self.htlcs.iter().filter(|(_, htlc)| has(htlc)).map(|(key, _)| *key).collect()
-    }
-
-    fn connected_interceptors(&self) -> Vec<ClientId> {
-        let interceptors = self.clients.iter().filter(|(_, role)| matches!(role, ClientRole::Interceptor(_)));
-        interceptors.map(|(client, _)| *client).collect()
-    }
-
-    /// Routes an HTLC that is not for the virtual node. A possible replay first waits for LND's channel list.
-    fn pass_to_interceptors(&mut self, now: Duration, key: HtlcId) {
-        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
-        (htlc.stage, htlc.since) = (HtlcStage::Unverified, now);
-        if htlc.is_on_chain || self.is_new(key) {
-            self.start_chain(now, key);
-        }
-    }
-
-    fn start_chain(&mut self, now: Duration, key: HtlcId) {
-        let may_be_replay = !self.is_new(key);
-        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
-        htlc.stage = HtlcStage::Interceptors(InterceptorChainProgress {
-            at: 0,
-            asked: None,
-            may_be_replay,
-            changes: HtlcChanges::default(),
-        });
-        self.ask_next(now, key);
-    }
-
-    /// Delivers an HTLC to the current interceptor, or resumes it if no interceptor is left.
-    fn ask_next(&mut self, now: Duration, key: HtlcId) {
-        let is_late = self.htlcs.get(&key).is_some_and(|htlc| self.is_late(htlc));
-        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
-        let HtlcStage::Interceptors(chain) = &mut htlc.stage else { return };
-        if htlc.is_on_chain {
-            return;
-        }
-        chain.asked = None;
-        while let Some(policy) = self.interceptors.get(chain.at) {
-            let role = ClientRole::Interceptor(chain.at);
-            let client = self.clients.iter().find(|(_, other)| **other == role).map(|(client, _)| *client);
-            match (client, policy) {
-                (Some(client), _) => {
-                    chain.asked = Some((client, now));
-                    self.outputs.push(RouterOutput::Deliver(client, chain.changes.applied_to(&htlc.request)));
-                    return;
-                }
-                (None, WaitPolicy::Required) => return,
-                (None, WaitPolicy::Optional(_)) => chain.at = chain.at.saturating_add(1),
-            }
-        }
-        let changes = std::mem::take(&mut chain.changes);
-        if chain.may_be_replay {
-            self.resume_replay(key);
-        } else if !is_late {
-            self.forward(now, key, changes);
-        }
-    }
-
-    /// Advances an HTLC past the current interceptor, and merges that interceptor's changes.
-    fn advance(&mut self, now: Duration, key: HtlcId, changes: HtlcChanges) {
-        if let Some(HeldHtlc { stage: HtlcStage::Interceptors(chain), .. }) = self.htlcs.get_mut(&key) {
-            chain.changes.merge(changes);
-            chain.at = chain.at.saturating_add(1);
-            self.ask_next(now, key);
-        }
-    }
-
-    /// Sends LND a guarded resume for a possible replay. The interceptors' changes to the HTLC are discarded, because
-    /// they could make LND forward it a second time.
-    fn resume_replay(&mut self, key: HtlcId) {
-        let Some(htlc) = self.htlcs.get(&key) else { return };
-        let action = if planted(Mutant::ProxyResumesReplay) {
-            HtlcAction::Resume(HtlcChanges::default())
-        } else {
-            guarded_resume(&htlc.request)
-        };
-        self.end(key, Some(Resolution::new(key, action)));
     }
 
     /// Fails an HTLC back, unless that response is known to end LND's stream. LND then holds the HTLC until it

@@ -3,7 +3,7 @@ mod firewall;
 
 use super::*;
 use mux_machine::types::{PaymentHash, Preimage};
-use muxd_front_node::{ChannelSnapshot, Commitment, NodeKind};
+use muxd_front_node::{ChannelSnapshot, Commitment, NodeKind, guarded_resume};
 use sha2::{Digest as _, Sha256};
 
 const OPENER: ClientRole = ClientRole::Interceptor(0);

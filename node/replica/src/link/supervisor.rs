@@ -8,9 +8,11 @@
 //! * `stream_control` opens and closes the stream accordingly, and `proxy_stream` does so behind a proxy.
 //! * `handover` chooses new owners when this replica drains.
 //! * `outputs` executes the core's outputs, `jobs` runs the background work, and `answers` builds the responses to LND.
+//! * `channel_lists` publishes and reports what LND lists about its channels.
 //! * `link_metrics` records the metrics.
 
 mod answers;
+mod channel_lists;
 mod handover;
 mod jobs;
 mod link_metrics;
@@ -31,7 +33,6 @@ use super::lnd_calls::resolution_tasks::ResolutionTasks;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
 use super::lnd_calls::{claims, discounts, rescue};
 use super::node_locks::NodeLock;
-use super::reach::{ChannelList, ListedChannel};
 use super::refusals::RecentRefusals;
 use super::slot_reporter::SlotReporter;
 use super::status::{LinkPhase, LinkStatus};
@@ -544,52 +545,6 @@ impl Supervisor {
         self.metrics.outstanding(self.core.held());
         self.verify_channels();
         self.report_slots();
-    }
-
-    fn publish_channels(&mut self, channels: Arc<[ListedChannel]>) {
-        self.slots.listed(channels.iter().map(|listed| (listed.channel.id, listed.channel.slots)));
-        let height = self.parts.status.read().tip.map_or(0, |tip| tip.height);
-        self.parts.connection.listed(ChannelList { channels, height });
-    }
-
-    /// Only the holder of the stream reports, so that replicas with lists of different ages do not alternate.
-    fn report_slots(&mut self) {
-        let (node, now, slots) = (self.parts.front.node, self.now(), &mut self.slots);
-        if self.held_since.is_some()
-            && self.raft.quorum
-            && let Some(command) = self.parts.consensus.state().read(|state| slots.check(node, state, now))
-        {
-            self.jobs.try_propose(command);
-        }
-    }
-
-    fn verify_channels(&mut self) {
-        let (node, now, channels) = (self.parts.front.node, self.now(), &mut self.channels);
-        // Skip the check without a quorum: the applied state may lack channels that other replicas have verified.
-        let check = |state: &_| self.raft.quorum.then(|| channels.check(node, state, now)).flatten();
-        let Some(check) = self.parts.consensus.state().read(check) else { return };
-        if let Some(command) = check.command {
-            self.jobs.try_propose(command);
-        }
-        self.metrics.unverified_channels(check.unverified);
-        for chan_id in check.newly_unverified {
-            tracing::warn!(
-                front_node = %self.parts.front.alias, chan_id,
-                "hold invoices cannot be paid through this channel, because LND may have restarted while it was \
-                 opening; restart LND once to allow them"
-            );
-        }
-    }
-
-    fn channels_unknown(&mut self) {
-        let mut status = self.parts.status.write();
-        if status.receivable_msat.replace(0) != Some(0) {
-            self.parts.connection.listed(ChannelList::default());
-            tracing::warn!(
-                front_node = %self.parts.front.alias,
-                "LND has not listed its channels for five minutes; new invoices use other front nodes if possible"
-            );
-        }
     }
 }
 
