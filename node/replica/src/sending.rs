@@ -187,7 +187,12 @@ impl Sender {
         sent_msat: Option<Msat>,
         deadline: Instant,
     ) -> Result<(), SendError> {
-        self.propose(self.read(|state| state.attempt_end(end, sent_msat)), deadline).await
+        self.propose(self.end_command(end, sent_msat), deadline).await
+    }
+
+    fn end_command(&self, end: SendingCommand, sent_msat: Option<Msat>) -> Command {
+        let settled_at_ms = records::settled_at_ms_of(&end);
+        self.read(|state| state.attempt_end(end, sent_msat, settled_at_ms))
     }
 
     async fn propose(&self, command: Command, deadline: Instant) -> Result<(), SendError> {

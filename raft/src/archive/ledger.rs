@@ -4,7 +4,8 @@ use super::{Archive, ScopedCell};
 use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::clock::Calendar;
 use crate::machine::ledger::{LedgerPage, LedgerRow, ROWS_PER_PAGE, Sums, Totals};
-use crate::types::{LogTimeMs, Scope};
+use crate::types::{LogTimeMs, PaymentHash, Scope};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 const PAGE_ROWS: u64 = ROWS_PER_PAGE as u64;
@@ -20,6 +21,7 @@ pub struct LedgerView<'a> {
     last_page: LedgerPage,
     /// The scope's loose rows, oldest first.
     loose: Vec<LedgerRow>,
+    paid_by_others: BTreeSet<PaymentHash>,
     pub calendar: Calendar,
     /// The cluster's time at that moment.
     pub date_ms: u64,
@@ -42,6 +44,7 @@ impl<'a> ScopedCell<'a> {
                     totals: None,
                 },
                 loose: ledger.loose_rows().filter(|row| scope.includes(row.owner)).copied().collect(),
+                paid_by_others: ledger.paid_by_others().clone(),
                 calendar: state.calendar().clone(),
                 date_ms: state.date_ms(),
             })
@@ -61,7 +64,7 @@ impl LedgerView<'_> {
     /// Returns the loose rows of a period, oldest first.
     #[must_use]
     pub fn loose_rows(&self, period: &Range<u64>) -> Vec<LedgerRow> {
-        self.loose.iter().filter(|row| self.includes(period, row)).copied().collect()
+        self.loose.iter().filter(|row| self.includes(period, row)).map(|row| self.corrected(row)).collect()
     }
 
     /// Returns the number of rows that have a position.
@@ -79,7 +82,11 @@ impl LedgerView<'_> {
     /// Returns the rows of all owners from a position to the end of its page.
     pub fn rows_from(&self, position: u64) -> Result<Vec<LedgerRow>, ArchiveUnreadable> {
         let rows = self.page(position / PAGE_ROWS)?.rows;
-        Ok(rows.into_iter().skip((position % PAGE_ROWS) as usize).collect())
+        Ok(rows.iter().skip((position % PAGE_ROWS) as usize).map(|row| self.corrected(row)).collect())
+    }
+
+    fn corrected(&self, row: &LedgerRow) -> LedgerRow {
+        LedgerRow { is_internal: row.is_internal && !self.paid_by_others.contains(&row.hash), ..*row }
     }
 
     /// Returns the totals of a period. The cost does not depend on the number of its rows.

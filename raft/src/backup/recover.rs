@@ -115,6 +115,7 @@ impl RecoveredBooks {
         self.infer_gaps(missing, awaits_journal, now_ms);
         state.set_gaps(self.gaps, self.cursors);
         state.repeat_corrections(&calendar);
+        state.date_invoices_in_doubt(self.latest_ms);
         if void {
             state.refuse_earlier_invoices();
         }

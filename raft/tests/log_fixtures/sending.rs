@@ -80,6 +80,7 @@ fn partly_settled(number: u8) -> Command {
         Outcome::Succeeded(Success { preimage, fee_msat: Msat(7), htlcs: vec![5], is_foreign: true });
     let mut extension = CommandExtension::default();
     extension.sent_msat = Some(Msat(0));
+    extension.settled_at_ms = Some(1);
     Command::Sending(Box::new(SendingCommand::EndAttempt { hash, tag, outcome, next: None }))
         .with_extension(extension)
 }

@@ -7,6 +7,7 @@ use mux_raft::consensus::StateCell;
 use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::clock::ClockCommand;
 use mux_raft::machine::ledger::{LedgerRow, RowKind, Totals};
+use mux_raft::machine::recovery::Takeover;
 use mux_raft::machine::sending::*;
 use std::ops::Range;
 
@@ -186,6 +187,46 @@ fn both_sides_of_a_payment_to_the_cluster_are_marked_but_those_of_a_swap_are_not
         let marks: Vec<_> = rows(&world).iter().map(|row| row.is_internal).collect();
         assert_eq!(marks, [request == "lnbc1"; 2], "{request} {is_sent_first}");
     }
+}
+
+#[test]
+fn an_invoice_that_an_outsider_pays_is_not_internal_once_the_clusters_own_payment_has_failed() {
+    let mut world = with_budget(level::LEDGER);
+    begin_sending(&mut world, preimage(1), "lnbc1");
+    assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
+    world.end(1, 1, FinalOutcome::Settled);
+    let outcome = Outcome::Failed(Failure { reason: FailureReason::IncorrectDetails, detail: String::new() });
+    sending(&mut world, SendingCommand::EndAttempt { hash: hash(1), tag: TAG, outcome, next: None });
+    assert_eq!(Vec::from_iter(rows(&world).iter().map(|row| row.is_internal)), [false]);
+}
+
+#[test]
+fn a_payment_that_a_reconciliation_ends_has_its_nodes_time_between_the_first_backup_and_the_present() {
+    for (settled_ms, expected_ms) in [(NOW + 5, NOW + 5), (NOW - 5, NOW), (u64::MAX, NOW + HOUR_MS)] {
+        let mut world = with_budget(level::LEDGER);
+        let end = begin_sending(&mut world, preimage(1), "lnbc2");
+        restore(&mut world);
+        world.state.begin_lineage(Takeover::default());
+        restore(&mut world);
+        // A second replica reports the end too.
+        for settled_ms in [settled_ms, NOW + 9] {
+            let command = world.state.attempt_end(end.clone(), None, Some(settled_ms));
+            assert_eq!(world.run(command), Reply::Done);
+        }
+        assert_eq!(net_msat(&world, &(expected_ms..expected_ms + 1)), -503);
+        assert_eq!(world.state.recovered_payment_ms(&hash(1)), Some(expected_ms));
+    }
+}
+
+#[test]
+fn a_payment_that_ends_after_the_reconciliation_changes_no_earlier_period() {
+    let mut world = with_budget(level::LEDGER);
+    let end = begin_sending(&mut world, preimage(1), "lnbc2");
+    restore(&mut world);
+    let delayed = world.state.attempt_end(end, None, Some(NOW + 5));
+    sending(&mut world, SendingCommand::Reconcile);
+    assert_eq!(world.run(delayed), Reply::Done);
+    assert_eq!([0..world.time_ms, ALWAYS].map(|period| net_msat(&world, &period)), [0, -503]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A restore with receipts: what is recovered, the new numbers, and the rules for earlier invoices.
 
 mod fenced_settles;
+mod ledger_times;
 mod owners;
 mod refused_htlcs;
 

@@ -135,7 +135,7 @@ fn a_partly_settled_payment_counts_with_its_settled_parts_from_level_13_on_and_a
         let mut world = MachineHarness::auto(1).at_level(feature_level);
         world.sending(budget(SHOP, "shop"));
         world.sending(start(1, 1, 1_000, 0));
-        let ending = |msat| world.state.attempt_end(end(1, 1, paid(1), None), Some(Msat(msat)));
+        let ending = |msat| world.state.attempt_end(end(1, 1, paid(1), None), Some(Msat(msat)), Some(NOW));
         assert_eq!(ending(1_000).extension(), None, "a whole payment keeps the released encoding");
         let command = ending(400);
         assert!(command.level() <= feature_level);

@@ -11,6 +11,7 @@ use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::{BudgetLimits, ReconcilePaymentsRequest, SetBudgetRequest};
 use mux_raft::backup::{BackupFrames, BackupLabel};
 use mux_raft::consensus::Consensus as _;
+use mux_raft::types::Scope;
 use muxd::config::{PayingNode, Security};
 use muxd::macaroon::{Bakery, METADATA_KEY, Macaroon};
 use std::time::Duration;
@@ -34,6 +35,13 @@ async fn assert_paid(answer: Result<Response<Streaming<Payment>>, Status>, invoi
     }
     assert_eq!(last.payment_preimage, hex::encode(invoice.preimage().0));
     assert_eq!(last.fee_msat.unsigned_abs(), DEFAULT_FEE_MSAT);
+}
+
+/// Returns the time of a payment's row in the ledger.
+fn booked_at_ms(world: &SingleReplicaFixture, invoice: &ForeignInvoice) -> u64 {
+    let ledger = world.replica.state().scoped(Scope::Cluster).ledger().unwrap();
+    let rows = [ledger.rows_from(0).unwrap(), ledger.loose_rows(&(0..u64::MAX))].concat();
+    rows.iter().find(|row| row.hash.0 == invoice.hash().0).unwrap().time_ms
 }
 
 #[test]
@@ -68,7 +76,9 @@ fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_its_back
         let frames = BackupFrames::of(world.replica.state(), [0; 32], BackupLabel::default(), REPLICA, 0);
         let backup = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&backup, frames.flat_map(Result::unwrap).collect::<Vec<u8>>()).unwrap();
+        sleep(Duration::from_secs(10)).await;
         assert_paid(send(&after).await, &after).await;
+        let original_ms = booked_at_ms(&world, &after);
         world.node.stop().await;
         world.replica.shutdown().await;
         drop(world.node);
@@ -82,6 +92,7 @@ fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_its_back
         let reconciled = sending.reconcile_payments(authorized(request, &admin)).await.unwrap();
         assert_eq!(reconciled.get_ref().adopted, 1);
         assert!(began.elapsed() > Duration::from_secs(80), "the longest fence must have passed");
+        assert!(booked_at_ms(&world, &after).abs_diff(original_ms) < 5_000, "the row should keep its time");
 
         let track =
             TrackPaymentRequest { payment_hash: after.hash().0.to_vec().into(), no_inflight_updates: false };

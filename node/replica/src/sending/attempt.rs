@@ -136,7 +136,7 @@ impl Sender {
         let command = SendingCommand::EndAttempt { hash: *hash, tag, outcome, next };
         while self.open_payment(hash, tag).is_some() {
             // The feature level may have risen since the last try.
-            let end = self.read(|state| state.attempt_end(command.clone(), sent_msat));
+            let end = self.end_command(command.clone(), sent_msat);
             if failure.is_some() && self.read(State::needs_payment_reconciliation) {
                 sleep(POLL_INTERVAL).await;
             } else if self.propose(end, Instant::now() + COMMIT_TIMEOUT).await.is_err() {

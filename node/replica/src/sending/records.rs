@@ -9,7 +9,7 @@ use mux_proto::lndapi::lnrpc::{HtlcAttempt, Payment, PaymentFailureReason as Lnd
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{
     Attempt, AttemptRequest, AttemptTag, DETAIL_BYTES_MAX, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome,
-    OutgoingPayment, Success,
+    OutgoingPayment, SendingCommand, Success,
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{Msat, NodePubkey, Preimage};
@@ -70,6 +70,19 @@ pub fn tag_of(payment: &Payment) -> Option<AttemptTag> {
 /// Returns what the payee has received according to LND's record, which must have its hops.
 pub fn sent_msat(payment: &Payment) -> Option<Msat> {
     settled_msat(payment)?.checked_sub(payment.fee_msat.try_into().ok()?).map(Msat)
+}
+
+/// Returns when a record's last HTLC was settled, by the node's clock.
+pub fn settled_at_ms(payment: &Payment) -> u64 {
+    let settled = payment.htlcs.iter().filter(|htlc| htlc.status() == HtlcStatus::Succeeded);
+    settled.map(|htlc| htlc.resolve_time_ns).fold(payment.creation_time_ns, i64::max).unsigned_abs()
+        / 1_000_000
+}
+
+/// Returns [`settled_at_ms`] for the end of an attempt, if its stored HTLCs have that time.
+pub(super) fn settled_at_ms_of(end: &SendingCommand) -> Option<u64> {
+    let SendingCommand::EndAttempt { outcome: Outcome::Succeeded(success), .. } = end else { return None };
+    Some(settled_at_ms(&Payment::decode(success.htlcs.as_slice()).ok()?)).filter(|time_ms| *time_ms > 0)
 }
 
 pub(super) fn record(payment: Payment) -> PaymentRecord {

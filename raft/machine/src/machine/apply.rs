@@ -131,6 +131,7 @@ impl State {
         if was_all_booked && self.feature_level() >= level::LEDGER {
             self.book_entry(&mut step)?;
         }
+        self.forget_reported_invoices();
         self.recalled = LoadedRecords::default();
         if self.feature_level() >= level::ARCHIVE {
             self.archiving(&mut step).archive_finished();
@@ -225,13 +226,18 @@ impl State {
     ) -> Reply {
         let reply = match (command, extension) {
             (Command::Sending(command), Some(extension)) => {
+                let earlier = self.payment_sequence();
                 let mut handler = self.sending(step);
                 handler.sent_msat = extension.sent_msat;
-                handler.execute_sending(command)
+                let reply = handler.execute_sending(command);
+                if let Some(date_ms) = extension.settled_at_ms.filter(|_| self.payment_sequence() > earlier) {
+                    self.date_recovered_payment(command, date_ms);
+                }
+                reply
             }
             _ => self.execute(step, command),
         };
-        if let Some(CommandExtension { offer_payments, sent_msat: _, refusals }) = extension
+        if let Some(CommandExtension { offer_payments, sent_msat: _, settled_at_ms: _, refusals }) = extension
             && !matches!(reply, Reply::Rejected(_))
         {
             for (htlc, payment) in command.htlcs().iter().zip(offer_payments) {

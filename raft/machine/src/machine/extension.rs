@@ -37,6 +37,8 @@ tagged_struct! {
         2 => pub offer_payments: Vec<Option<OfferPayment>>,
         /// For the successful end of an outgoing payment: what the payee received, unless that is the payment's amount.
         30 => pub sent_msat: Option<Msat>,
+        /// For such an end before the reconciliation: the Unix time at which the front node settled the last HTLC.
+        32 => pub settled_at_ms: Option<u64>,
         /// For a link report: the HTLCs that the link is about to give up without proposing them.
         50 => pub refusals: Vec<RefusedHtlc>,
     }
@@ -109,7 +111,8 @@ impl ExtendedCommand {
     /// Returns the highest feature level that the base command or a field of the extension needs.
     pub(super) fn level(&self) -> u16 {
         // Every field is named, so that a new one does not compile until it has a level.
-        let CommandExtension { offer_payments: _, sent_msat: _, refusals: _ } = &self.extension;
+        let CommandExtension { offer_payments: _, sent_msat: _, settled_at_ms: _, refusals: _ } =
+            &self.extension;
         self.base.level().max(level::EXTENSIONS)
     }
 }

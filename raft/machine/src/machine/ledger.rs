@@ -6,10 +6,11 @@
 //! * The few rows that do not fit that order are *loose*, and stay in memory.
 //!
 //! `row` has the rows and their sums. `booking` derives them from events and outgoing payments, and `backlog` finds
-//! those that an upgrade or a restore has left unbooked.
+//! those that an upgrade or a restore has left unbooked. `recovered_times` dates the payments whose end a restore lacks.
 
 mod backlog;
 mod booking;
+mod recovered_times;
 mod row;
 
 pub use row::{LedgerRow, RowKind, Sums, Totals};
@@ -65,6 +66,12 @@ pub struct Ledger {
     unexpected: BTreeMap<CircuitKey, LedgerRow>,
     /// The payments of the cluster to itself of which only one side is booked.
     half_booked: BTreeSet<PaymentHash>,
+    /// The invoices that were booked as internal, and whose payment by the cluster then failed.
+    paid_by_others: BTreeSet<PaymentHash>,
+    /// The incoming payments whose end a restore awaits from the front nodes, with the times of their rows.
+    unreported: BTreeMap<PaymentHash, LogTimeMs>,
+    /// The times of the rows of the outgoing payments that a reconciliation has ended.
+    sent_at_ms: BTreeMap<PaymentHash, LogTimeMs>,
     /// Until when retention had removed incoming payments before feature level 13, by owner. `None` is for all rows.
     pruned_until: BTreeMap<Option<ApplicationId>, LogTimeMs>,
 }
@@ -87,6 +94,12 @@ impl Ledger {
         self.recovered.iter().chain(self.unexpected.values())
     }
 
+    /// Returns the hashes whose rows are wrongly marked as internal. A reader must clear the mark, as pages never change.
+    #[must_use]
+    pub fn paid_by_others(&self) -> &BTreeSet<PaymentHash> {
+        &self.paid_by_others
+    }
+
     /// Returns the log time until which a scope may lack rows or their details, because of pruning before the upgrade.
     #[must_use]
     pub fn pruned_until_ms(&self, scope: Scope) -> Option<LogTimeMs> {
@@ -102,9 +115,11 @@ impl Ledger {
 
     /// Adds a row, and returns the page that it completes.
     fn add(&mut self, mut row: LedgerRow) -> Option<LedgerPage> {
-        // The period of the replaced row may be closed, so its money must not move to a later one.
-        if let Some(replaced) = row.circuit_key().and_then(|key| self.unexpected.remove(&key)) {
-            row.time_ms = row.time_ms.min(replaced.time_ms);
+        // The period of an unexpected row may be closed, so the row keeps its time and its amounts.
+        let settled = row.circuit_key().filter(|_| row.kind != RowKind::Lost);
+        if let Some(unexpected) = settled.and_then(|key| self.unexpected.remove(&key)) {
+            let LedgerRow { kind, owner, offer, is_internal, .. } = row;
+            row = LedgerRow { kind, owner, offer, is_internal, ..unexpected };
         }
         if row.kind == RowKind::Received && row.node.is_none() {
             self.note_pruned(row.owner, row.time_ms);

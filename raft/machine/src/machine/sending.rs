@@ -128,14 +128,22 @@ impl State {
     }
 
     /// Returns the command to propose for the end of an attempt in which the payee received `sent_msat`. Below feature
-    /// level 13, the payment counts with its whole amount.
+    /// level 13, the payment counts with its whole amount. `settled_at_ms` is by the node's clock, and matters only after
+    /// a restore.
     #[doc(hidden)]
     #[must_use]
-    pub fn attempt_end(&self, end: SendingCommand, sent_msat: Option<Msat>) -> Command {
+    pub fn attempt_end(
+        &self,
+        end: SendingCommand,
+        sent_msat: Option<Msat>,
+        settled_at_ms: Option<u64>,
+    ) -> Command {
         let is_whole = matches!(&end, SendingCommand::EndAttempt { hash, .. } | SendingCommand::Resolve { hash, .. }
             if self.payment_in_flight(hash).map(|payment| payment.amount_msat) == sent_msat);
         let sent_msat = sent_msat.filter(|_| !is_whole && self.feature_level() >= level::SENT_AMOUNTS);
-        let extension = CommandExtension { sent_msat, ..CommandExtension::default() };
+        let is_recovered = self.needs_payment_reconciliation() && self.feature_level() >= level::LEDGER;
+        let settled_at_ms = settled_at_ms.filter(|_| is_recovered);
+        let extension = CommandExtension { sent_msat, settled_at_ms, ..CommandExtension::default() };
         Command::Sending(Box::new(end)).with_extension(extension)
     }
 

@@ -6,14 +6,13 @@
 use super::comparison::LISTED_MAX;
 use crate::handlers::view::bytes;
 use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::mux::v1::{BooksDifference, BooksReport, OutgoingBooks, ReceiptGap};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::sending::{OutgoingPayment, PaymentEnd};
 use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{LogTimeMs, NodePubkey, PaymentHash};
-use muxd_replica::sending::records::sent_msat;
+use muxd_replica::sending::records::{sent_msat, settled_at_ms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -113,7 +112,10 @@ impl OutgoingComparison {
         let last = batch.last().filter(|_| continues);
         self.next_sequence = last.map_or(0, |(sequence, _)| sequence.saturating_sub(1));
         for (sequence, payment) in &batch {
-            let is_end = |end: &PaymentEnd| end.sequence == *sequence && self.period.contains(&end.time_ms);
+            let recovered_ms = cell.read(|state| state.recovered_payment_ms(&payment.hash));
+            let is_end = |end: &PaymentEnd| {
+                end.sequence == *sequence && self.period.contains(&recovered_ms.unwrap_or(end.time_ms))
+            };
             let has_ended = payment.end.as_ref().is_some_and(is_end);
             let Some(paid) = payment.success().filter(|paid| has_ended && !paid.is_foreign) else { continue };
             self.totals.payments += 1;
@@ -202,13 +204,6 @@ fn node_of(payment: &OutgoingPayment) -> Option<NodePubkey> {
 
 fn changed_at_ms(payment: &OutgoingPayment) -> LogTimeMs {
     payment.end.as_ref().map_or(payment.created_at_ms, |end| end.time_ms)
-}
-
-/// Returns when a record's last HTLC was settled, by the node's clock.
-fn settled_at_ms(record: &Payment) -> u64 {
-    let settled = record.htlcs.iter().filter(|htlc| htlc.status() == HtlcStatus::Succeeded);
-    settled.map(|htlc| htlc.resolve_time_ns).fold(record.creation_time_ns, i64::max).unsigned_abs()
-        / 1_000_000
 }
 
 /// Describes how a node's record differs from the ledger's row.

@@ -2,8 +2,8 @@
 
 use crate::handlers::context::Context;
 use crate::handlers::restore_gaps::describe_gap;
+use mux_raft::machine::State;
 use mux_raft::machine::model::InvoiceState;
-use mux_raft::machine::{ScopedState, State};
 use mux_raft::types::Scope;
 use muxd_common::time::format_ms;
 use std::ops::Range;
@@ -26,7 +26,7 @@ impl Caveats {
         let (mut caveats, is_unreconciled) = (Self::default(), context.sender.needs_reconciliation());
         context.read_cluster(|state| {
             let span = state.calendar().span(period);
-            if is_unreconciled && state.restored().is_some_and(|restored| restored.time_ms < span.end) {
+            if is_unreconciled && state.unreconciled_since_ms().is_some_and(|since_ms| since_ms < span.end) {
                 let gap = "outgoing payments since the backup are missing until an operator runs \
                            `muxcli payment reconcile`";
                 caveats.gaps.push(gap.into());
@@ -37,7 +37,7 @@ impl Caveats {
             }
             caveats.add_restores(state, scope, period);
             caveats.add_namesakes(state, scope);
-            caveats.add_unfinished(state.scoped(scope), &span);
+            caveats.add_unfinished(state, scope, &span);
             if scope == Scope::Cluster && state.unexpected_settles().next().is_some() {
                 let note = "a front node has settled an HTLC that the cluster had failed, and its row has an owner \
                             only if its invoice was known: compare with `muxcli htlc list`";
@@ -76,7 +76,10 @@ impl Caveats {
                 "between the backup of {} and its restore",
                 format_ms(state.calendar().date(lost.start))
             );
-            self.notes.push(format!("payments {when} may have the time of their recovery"));
+            self.notes.push(format!(
+                "payments {when} are dated by the records that survived, so their times can differ from those in an \
+                 earlier export"
+            ));
             let error_at = |time_ms: u64| time_ms - state.calendar().date(time_ms);
             if error_at(lost.end.min(latest_ms)) > error_at(lost.start) {
                 self.gaps
@@ -102,10 +105,22 @@ impl Caveats {
         }
     }
 
-    fn add_unfinished(&mut self, state: ScopedState<'_>, period: &Range<u64>) {
+    fn add_unfinished(&mut self, state: &State, scope: Scope, period: &Range<u64>) {
+        let (unreported, state) = (state.unreported_invoices(), state.scoped(scope));
+        let missing = unreported
+            .iter()
+            .filter(|&(hash, time_ms)| period.contains(time_ms) && state.invoice(hash).is_some())
+            .count();
+        if missing > 0 {
+            self.gaps.push(format!(
+                "{missing} incoming payments from before a restore are missing until their front nodes report how they \
+                 ended: see `muxcli htlc list`"
+            ));
+        }
         let incoming = state
             .invoices_decided(1..=u64::MAX)
             .filter(|one| one.state == InvoiceState::Settling && one.decided_at_ms < period.end)
+            .filter(|one| !unreported.contains_key(&one.hash))
             .count();
         let outgoing = state.payments_in_flight().filter(|one| one.created_at_ms < period.end).count();
         if incoming + outgoing > 0 {

@@ -93,11 +93,13 @@ proptest! {
         details in proptest::option::of((any::<Option<u64>>(), "\\PC{0,16}")),
         owner in any::<u32>(),
         sent_msat in any::<Option<u64>>(),
+        settled_at_ms in any::<Option<u64>>(),
     ) {
         let sent_msat = sent_msat.map(Msat);
         let offer_payment = details.map(|(quantity, note)| payment(quantity, &note));
         let offer_payments = vec![offer_payment.clone()];
-        let command = Command::Tick.with_extension(CommandExtension { offer_payments, sent_msat, refusals: Vec::new() });
+        let extension = CommandExtension { offer_payments, sent_msat, settled_at_ms, refusals: Vec::new() };
+        let command = Command::Tick.with_extension(extension);
         prop_assert_eq!(decode::<Command>(&encode(&command)), Ok(command));
         let extension = RecordExtension { offer_payment, owner: ApplicationId::new(owner), sent_msat };
         prop_assert_eq!(RecordExtension::from_fields(&extension.to_fields()), Ok(extension));

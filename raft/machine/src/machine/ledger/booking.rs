@@ -67,6 +67,8 @@ impl State {
         let is_second_side = self.ledger.half_booked.remove(&hash);
         if !is_second_side && rows.iter().any(|row| row.is_internal) {
             self.ledger.half_booked.insert(hash);
+        } else if is_second_side && rows.is_empty() {
+            self.ledger.paid_by_others.insert(hash);
         }
         for row in rows {
             let row = LedgerRow { is_internal: row.is_internal || is_second_side, ..row };
@@ -101,8 +103,9 @@ impl State {
             let row = LedgerRow::of_pruned_invoice(event, received_msat, owner);
             return Ok(Some(Booking::Payment(event.hash, vec![row])));
         };
-        // The event is later than the payment if a restore has emitted it again.
-        let time_ms = if is_old { event.time_ms } else { event.time_ms.min(invoice.finalized_at_ms) };
+        // The event is later than the payment if a restore has emitted it again, or had to ask the front nodes.
+        let ended_ms = self.ledger.unreported.get(&event.hash).copied().unwrap_or(invoice.finalized_at_ms);
+        let time_ms = if is_old { event.time_ms } else { event.time_ms.min(ended_ms) };
         let is_internal = match self.payment_in_flight(&event.hash) {
             Some(payment) => is_internal(&invoice, payment),
             None => archive
@@ -121,6 +124,7 @@ impl State {
         let Some(mut row) = LedgerRow::of_payment(payment) else {
             return Ok(Booking::Payment(payment.hash, Vec::new()));
         };
+        row.time_ms = self.recovered_payment_ms(&payment.hash).unwrap_or(row.time_ms);
         let found = self.invoice_with_htlcs(&payment.hash, archive)?;
         row.is_internal = found.is_some_and(|found| is_internal(&found.invoice, payment));
         Ok(Booking::Payment(payment.hash, vec![row]))

@@ -108,6 +108,7 @@ impl State {
         let parts = set.iter().filter(|_| state == InvoiceState::Settling).flat_map(|set| &set.parts);
         let known = parts.filter_map(|key| Some((*key, self.core.htlcs.get(key)?.final_state)));
         let finals: Vec<_> = known.filter(|(_, resolution)| resolution.is_final()).collect();
+        self.date_late_receipt(&receipt);
         self.replace_invoice(step, receipt, former);
         let missing = &mut self.recovery.lineage.missing_payments;
         *missing = missing.saturating_sub(state.is_decided().into());

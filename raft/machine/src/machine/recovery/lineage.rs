@@ -41,6 +41,8 @@ pub(in crate::machine) struct Lineage {
     front_nodes: BTreeSet<NodePubkey>,
     /// Whether every payment that the restore may lack has a signed tag.
     has_signed_tags: bool,
+    /// The [`State::unreconciled_since_ms`] of the backup.
+    unreconciled_since_ms: Option<LogTimeMs>,
     /// The sequence number and time that an earlier generation gave to each event that was recovered late.
     pub(super) original_events: BTreeMap<u64, (u64, LogTimeMs)>,
 }
@@ -170,6 +172,15 @@ impl State {
         self.recovery.lineage.has_signed_tags
     }
 
+    /// Returns the time from which outgoing payments may be missing, unless they are reconciled. The backup of a cluster
+    /// that was not reconciled also lacks those since the earlier backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreconciled_since_ms(&self) -> Option<LogTimeMs> {
+        let restored = self.restored().filter(|_| self.needs_payment_reconciliation())?;
+        Some(self.recovery.lineage.unreconciled_since_ms.unwrap_or(restored.time_ms))
+    }
+
     /// Returns the sequence number and time under which an earlier generation announced this event.
     #[must_use]
     pub fn original_event(&self, sequence: u64) -> Option<(u64, LogTimeMs)> {
@@ -182,7 +193,8 @@ impl State {
         let Takeover { token, unread, unresolved, mut complete_payers, front_nodes, signed_nodes, payers } =
             takeover;
         let origin = self.origin();
-        let is_reconciled = !self.needs_payment_reconciliation();
+        let unreconciled_since_ms = self.unreconciled_since_ms();
+        let is_reconciled = unreconciled_since_ms.is_none();
         let has_signed_tags = self.feature_level() >= level::LINEAGE
             && (is_reconciled || self.recovery.lineage.has_signed_tags);
         let former = std::mem::take(&mut self.recovery.lineage);
@@ -199,6 +211,7 @@ impl State {
             complete_payers,
             front_nodes,
             has_signed_tags,
+            unreconciled_since_ms,
             original_events: former.original_events,
         };
         self.check_paths_except(&signed_nodes);

@@ -1,4 +1,5 @@
 use super::*;
+use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::{HtlcAttempt, Route};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
@@ -80,7 +81,7 @@ impl Books {
             Success { preimage: preimage(id), fee_msat: Msat(3), htlcs: Vec::new(), is_foreign: false };
         let outcome = Outcome::Succeeded(paid);
         let end = SendingCommand::EndAttempt { hash: self.start(id), tag: TAG, outcome, next: None };
-        let end = self.0.state().read(|state| state.attempt_end(end, Some(Msat(settled_msat))));
+        let end = self.0.state().read(|state| state.attempt_end(end, Some(Msat(settled_msat)), None));
         self.0.commit(end, None);
     }
 

@@ -1,0 +1,94 @@
+//! The times of the payments that a lost cluster may have booked, and whose end is in none of its surviving records.
+//!
+//! Their records end at the time of their recovery, because events are in the order of time. Only their rows are earlier.
+//! Until such a row is booked, the API reports its period as incomplete.
+
+use crate::machine::level;
+use crate::machine::model::{Invoice, InvoiceState};
+use crate::machine::receipt::Receipt;
+use crate::machine::sending::{Outcome, SendingCommand};
+use crate::machine::state::State;
+use crate::types::{CircuitKey, LogTimeMs, PaymentHash};
+use std::collections::BTreeMap;
+
+impl State {
+    /// Returns the incoming payments that a lost cluster may have booked, each with the time that its rows will get.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreported_invoices(&self) -> &BTreeMap<PaymentHash, LogTimeMs> {
+        &self.ledger.unreported
+    }
+
+    /// Returns the time of an outgoing payment's row, if the payment ended during a reconciliation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recovered_payment_ms(&self, hash: &PaymentHash) -> Option<LogTimeMs> {
+        self.ledger.sent_at_ms.get(hash).copied()
+    }
+
+    /// Dates the payments with a part in doubt. `latest_ms` is the time of the last record that the restore has read. A
+    /// complete journal would have the final receipt of a payment that had ended well before that.
+    #[doc(hidden)]
+    pub fn date_invoices_in_doubt(&mut self, latest_ms: LogTimeMs) {
+        let Some(restored) = self.restored().filter(|_| self.feature_level() >= level::LEDGER) else {
+            return;
+        };
+        let dated = |key: &CircuitKey| {
+            let invoice = self.invoice(&self.htlc(key)?.hash)?;
+            let set = invoice.set.as_ref().filter(|set| set.parts.contains(key))?;
+            let last_change_ms = restored.time_ms.max(set.accepted_at_ms).max(invoice.decided_at_ms);
+            let has_journal = set.parts.iter().any(|part| !self.has_gap_at(&part.node));
+            Some((invoice.hash, if has_journal { latest_ms } else { last_change_ms }))
+        };
+        let times: Vec<_> = restored.in_doubt.iter().filter_map(dated).collect();
+        for (hash, time_ms) in times {
+            self.ledger.unreported.entry(hash).or_insert(time_ms);
+        }
+    }
+
+    /// Dates the payment of a late receipt that is not final. Call this before the receipt replaces its invoice.
+    pub(in crate::machine) fn date_late_receipt(&mut self, receipt: &Receipt) {
+        let (hash, time_ms) = (receipt.invoice.hash, receipt.origin.time_ms);
+        self.ledger.unreported.remove(&hash);
+        if receipt.invoice.state == InvoiceState::Settling
+            && self.restored_periods().any(|lost| lost.contains(&time_ms))
+            && !receipt.htlcs.iter().any(|htlc| self.is_in_current_session(&htlc.key))
+        {
+            self.ledger.unreported.insert(hash, time_ms.min(self.core.time_ms));
+        }
+    }
+
+    /// Forgets the incoming payments that are booked, have failed, or were still pending after the restore.
+    pub(in crate::machine) fn forget_reported_invoices(&mut self) {
+        let mut unreported = std::mem::take(&mut self.ledger.unreported);
+        unreported.retain(|hash, _| match self.invoice(hash).filter(|one| one.finalized_at_ms == 0) {
+            Some(invoice) => self.is_unreported(invoice),
+            None => !self.is_all_booked(),
+        });
+        self.ledger.unreported = unreported;
+    }
+
+    fn is_unreported(&self, invoice: &Invoice) -> bool {
+        let Some(set) = &invoice.set else { return false };
+        let is_awaited = |key: &CircuitKey| self.htlc(key).is_some_and(|htlc| !htlc.gone);
+        (invoice.state == InvoiceState::Settling || set.parts.iter().any(is_awaited))
+            && !set.parts.iter().any(|key| self.is_in_current_session(key))
+    }
+
+    /// Returns whether a link of this cluster has proposed the HTLC, which shows that it was pending after the restore.
+    fn is_in_current_session(&self, key: &CircuitKey) -> bool {
+        let session = self.front_node(&key.node).and_then(|front| front.session.as_ref());
+        self.htlc(key).zip(session).is_some_and(|(htlc, session)| htlc.session == session.id)
+    }
+
+    /// Dates the outgoing payment that a command has just ended, by its node's clock. The lost cluster had not booked it
+    /// before the backup. After the reconciliation, earlier periods are complete, and must not change.
+    pub(in crate::machine) fn date_recovered_payment(&mut self, command: &SendingCommand, date_ms: u64) {
+        if let SendingCommand::EndAttempt { hash, outcome: Outcome::Succeeded(_), .. } = command
+            && let Some(since_ms) = self.unreconciled_since_ms()
+        {
+            let time_ms = self.calendar().log_time(date_ms).max(since_ms).min(self.core.time_ms);
+            self.ledger.sent_at_ms.insert(*hash, time_ms);
+        }
+    }
+}
