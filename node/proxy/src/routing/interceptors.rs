@@ -6,6 +6,7 @@ use super::{
 use mux_machine::mutant::{Mutant, planted};
 use muxd_front_node::guarded_resume;
 use muxd_lightning::htlc::{HtlcAction, HtlcChanges, HtlcId, Resolution};
+use std::sync::Arc;
 use std::time::Duration;
 
 impl HtlcRouter {
