@@ -118,7 +118,7 @@ async fn assert_retention_keeps_amounts(network: &mut Network, statement: &Value
     let height = network.fronts[0].info().await.block_height;
     let knows_height = || async {
         let status = cluster.replicas[0].client.status().await.ok()?;
-        status.front_nodes.iter().all(|front| front.block_height == height).then_some(())
+        status.front_nodes.iter().all(|front| front.synced && front.block_height == height).then_some(())
     };
     until("the cluster knows the blocks", TIMEOUT, knows_height).await.unwrap();
     network.muxcli("settings --keep-finished 1").await;
