@@ -1,5 +1,6 @@
 //! Finds the nodes that relay an onion message from the front node to the start of a blinded path.
 //!
+//! By default, LND silently drops the messages of a peer without a channel, so such a connection is the last resort.
 //! Strangers choose the destinations of replies, so every call to the front node is cached or rate limited.
 //!
 //! * `graph` is what the finder needs from a front node, and `lnd` implements it.
@@ -127,9 +128,15 @@ impl RouteFinder {
         if target == front {
             return Ok(vec![front]);
         }
-        if let Some(route) = self.existing_route(front, target, asked, limits).await? {
+        let over_channels = self.channel_route(front, target, asked, limits).await;
+        if let Ok(Some(route)) = over_channels {
             return Ok([vec![front], route].concat());
         }
+        // A replica sets `may_connect` only after it has asked all front nodes for a route over channels.
+        if may_connect && self.is_peer(target, asked).await {
+            return Ok(vec![front, target]);
+        }
+        over_channels?;
         if !may_connect {
             return Err(Status::not_found(format!("found no nodes that relay onion messages to {target}")));
         }
@@ -161,49 +168,56 @@ impl RouteFinder {
         }
     }
 
-    /// Returns a route that needs no new connection, without the front node.
-    async fn existing_route(
+    /// Returns a route whose nodes have channels with each other, without the front node.
+    async fn channel_route(
         &self,
         front: NodePubkey,
         target: NodePubkey,
         asked: Instant,
         limits: &Limits,
     ) -> Result<Option<Vec<NodePubkey>>, Status> {
+        let channels = self.channels().await?;
+        let has_channel = |node: NodePubkey| channels.values().any(|peer| *peer == node);
         let peers = match self.peers(asked, PEERS_AGE_MAX).await {
             Ok(peers) => peers,
             // An older macaroon does not permit the list of peers.
-            Err(status) => {
-                let has_channel = self.channels().await?.values().any(|peer| *peer == target);
-                return if has_channel { Ok(Some(vec![target])) } else { Err(status) };
-            }
+            Err(_) if has_channel(target) => return Ok(Some(vec![target])),
+            Err(status) => return Err(status),
         };
         let mut known = [vec![target]].into_iter().chain(self.routes.get(&target));
-        if let Some(route) = known.find(|route| peers.contains_key(&route[0])) {
+        if let Some(route) = known.find(|route| peers.contains_key(&route[0]) && has_channel(route[0])) {
             return Ok(Some(route));
         }
-        // A payer may have connected only to send its request.
-        let peers = self.peers(asked, Duration::ZERO).await?;
-        if peers.contains_key(&target) {
+        if has_channel(target) && self.is_peer(target, asked).await {
             return Ok(Some(vec![target]));
         }
         if self.without_route.get(&target).is_some() {
             return Ok(None);
         }
-        self.search(front, &peers, target, limits).await
+        let peers = self.peers(asked, Duration::ZERO).await?;
+        let relays: BTreeSet<_> =
+            channels.values().copied().filter(|peer| peers.get(peer) == Some(&true)).collect();
+        self.search(front, &relays, target, limits).await
+    }
+
+    /// Also finds a payer that has only just connected to send its request.
+    async fn is_peer(&self, node: NodePubkey, asked: Instant) -> bool {
+        for age_max in [PEERS_AGE_MAX, Duration::ZERO] {
+            if self.peers(asked, age_max).await.is_ok_and(|peers| peers.contains_key(&node)) {
+                return true;
+            }
+        }
+        false
     }
 
     async fn search(
         &self,
         front: NodePubkey,
-        peers: &Peers,
+        relays: &BTreeSet<NodePubkey>,
         target: NodePubkey,
         limits: &Limits,
     ) -> Result<Option<Vec<NodePubkey>>, Status> {
-        // By default, LND relays only for peers with a channel.
-        let channels = self.channels().await?;
-        let relays: BTreeSet<_> =
-            channels.values().copied().filter(|peer| peers.get(peer) == Some(&true)).collect();
-        match search::search(&*self.graph, front, &relays, target, &limits.nodes).await {
+        match search::search(&*self.graph, front, relays, target, &limits.nodes).await {
             Ok(Some(route)) => {
                 self.routes.insert(target, route.clone());
                 self.fallback_routes.insert(target, route.clone());

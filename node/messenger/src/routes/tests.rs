@@ -131,7 +131,7 @@ async fn routes_to_peers_share_one_peer_list_call_and_a_new_peer_is_found_immedi
     assert_eq!(find(&finder, to(FRONT)).await, Ok(vec![FRONT]));
     assert_eq!(find(&finder, to(2)).await, Ok(vec![FRONT, 2]));
     assert_eq!(find(&finder, to(3)).await, Ok(vec![FRONT, 3]));
-    assert_eq!(graph.0.lock().calls, ["peers"]);
+    assert_eq!(graph.0.lock().calls, ["channel_peers", "peers"]);
     assert_eq!(find(&finder, to(9)).await, Err(Code::NotFound));
     sleep(Duration::from_millis(1)).await;
     graph.0.lock().peers.push(9);
@@ -157,6 +157,32 @@ async fn a_route_uses_only_onion_message_relays_and_starts_with_a_channel_peer()
     graph.0.lock().peers.push(8);
     assert_eq!(find(&finder, to(9)).await, Ok(vec![FRONT, 3, 6, 5, 9]));
     assert_eq!(find(&finder, to(10)).await, Err(Code::NotFound), "the route is too long");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_without_a_channel_is_used_only_as_the_last_resort() {
+    let (finder, graph) = start(&[[9, 2]]);
+    graph.0.lock().peers.extend([8, 9]);
+    let over_channels = |node| FindMessageRouteRequest { may_connect: false, ..to(node) };
+    for request in [over_channels(9), to(9), FindMessageRouteRequest { is_for_client: true, ..to(9) }] {
+        assert_eq!(find(&finder, request).await, Ok(vec![FRONT, 2, 9]));
+    }
+    assert_eq!(find(&finder, over_channels(8)).await, Err(Code::NotFound));
+    assert_eq!(find(&finder, to(8)).await, Ok(vec![FRONT, 8]));
+    graph.0.lock().announced.push([8, 3]);
+    sleep(NO_ROUTE_AGE_MAX).await;
+    assert_eq!(find(&finder, to(8)).await, Ok(vec![FRONT, 3, 8]));
+    assert_eq!(graph.count("connect"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_whose_channel_has_closed_is_reached_through_a_relay_and_relays_no_more() {
+    let (finder, graph) = start(&[[9, 2], [9, 3], [2, 3]]);
+    assert_eq!(find(&finder, to(9)).await, Ok(vec![FRONT, 2, 9]));
+    graph.0.lock().own = vec![3];
+    sleep(CHANNELS_AGE_MAX * 2).await;
+    assert_eq!(find(&finder, to(2)).await, Ok(vec![FRONT, 3, 2]));
+    assert_eq!(find(&finder, to(9)).await, Ok(vec![FRONT, 3, 9]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -228,12 +254,14 @@ async fn a_failure_to_check_the_nodes_settings_is_reported_as_a_warning() {
 
 #[tokio::test(start_paused = true)]
 async fn an_earlier_route_is_used_while_a_flood_prevents_searches() {
-    let (finder, _) = start(&[[8, 2], [9, 2]]);
+    let (finder, graph) = start(&[[8, 2], [9, 2]]);
+    graph.0.lock().peers.extend([7, 9]);
     assert_eq!(find(&finder, to(9)).await, Ok(vec![FRONT, 2, 9]));
     sleep(ROUTE_AGE_MAX * 2).await;
     for node in 10..250 {
         assert!(find(&finder, to(node)).await.is_err());
     }
     assert_eq!(find(&finder, to(8)).await, Err(Code::ResourceExhausted));
+    assert_eq!(find(&finder, to(7)).await, Ok(vec![FRONT, 7]));
     assert_eq!(find(&finder, to(9)).await, Ok(vec![FRONT, 2, 9]));
 }
