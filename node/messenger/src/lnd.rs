@@ -1,5 +1,6 @@
-//! Exchanges onion messages with LND as one of its peers.
+//! Exchanges onion messages with LND as its peer. The transport key only receives, and `senders` send.
 
+mod senders;
 #[cfg(test)]
 mod tests;
 
@@ -9,7 +10,9 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use muxd_common::task;
 use muxd_offers::message::OnionMessage;
-use secp256k1::{PublicKey, SecretKey};
+use secp256k1::{PublicKey, SECP256K1, SecretKey};
+use senders::{Receipts, SENDERS_MAX, Senders};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -33,8 +36,9 @@ const CLOSED: &str = "the proxy lost its peer connection to LND and is reconnect
 pub struct LndNode {
     address: String,
     node_id: Box<dyn Fn() -> BoxFuture<'static, Result<PublicKey, NodeProblem>> + Send + Sync>,
-    /// The sender of all of this process's probes, because LND keeps a record of each peer that it has seen.
+    /// These keys last as long as the process, because LND keeps a record of each peer that it has seen.
     stranger_key: SecretKey,
+    sender_keys: [SecretKey; SENDERS_MAX],
 }
 
 impl LndNode {
@@ -43,8 +47,12 @@ impl LndNode {
     where
         F: Future<Output = Result<PublicKey, NodeProblem>> + Send + 'static,
     {
-        let stranger_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
-        Self { address, node_id: Box::new(move || Box::pin(node_id())), stranger_key }
+        Self {
+            address,
+            node_id: Box::new(move || Box::pin(node_id())),
+            stranger_key: random_key(),
+            sender_keys: std::array::from_fn(|_| random_key()),
+        }
     }
 }
 
@@ -56,13 +64,21 @@ impl MessageNode for LndNode {
         inbox: mpsc::Sender<OnionMessage>,
     ) -> Result<Box<dyn MessageConnection>, NodeProblem> {
         let node_id = (self.node_id)().await?;
-        let peer = Peer::new(transport_key, move |_, message| drop(inbox.try_send(message)));
+        let receipts = Arc::new(Receipts::default());
+        let awaited = Arc::clone(&receipts);
+        let peer = Peer::new(transport_key, move |_, message| {
+            if !awaited.accept(&message) {
+                drop(inbox.try_send(message));
+            }
+        });
         peer.connect(node_id, &self.address).await.map_err(|error| explain(&error, &self.address))?;
         if !peer.takes_messages(node_id) {
             return Err(NodeProblem(NO_FEATURE.to_owned()));
         }
+        let transport_id = transport_key.public_key(SECP256K1);
         Ok(Box::new(LndConnection {
             peer,
+            senders: Senders::new(node_id, self.address.clone(), &self.sender_keys, transport_id, receipts),
             node_id,
             address: self.address.clone(),
             stranger_key: self.stranger_key,
@@ -72,6 +88,7 @@ impl MessageNode for LndNode {
 
 struct LndConnection {
     peer: Peer,
+    senders: Senders,
     node_id: PublicKey,
     address: String,
     stranger_key: SecretKey,
@@ -84,10 +101,12 @@ impl MessageConnection for LndConnection {
     }
 
     async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem> {
-        self.peer.send(self.node_id, &message).map_err(|error| explain(&error, &self.address))
+        self.senders.send(&message).await
     }
 
     async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        // Payers need the slots of the senders that a burst has left connected.
+        self.senders.shrink();
         // LND ignores the messages of a peer that does not advertise them.
         let stranger = Peer::new(self.stranger_key, |_, _| ());
         let connected = stranger.connect(self.node_id, &self.address).await;
@@ -112,6 +131,10 @@ impl MessageConnection for LndConnection {
         self.peer.disconnected(self.node_id).await;
         NodeProblem(CLOSED.to_owned())
     }
+}
+
+fn random_key() -> SecretKey {
+    SecretKey::new(&mut secp256k1::rand::thread_rng())
 }
 
 fn explain(error: &PeerError, address: &str) -> NodeProblem {

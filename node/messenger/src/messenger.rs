@@ -40,7 +40,7 @@ pub struct Messenger {
 }
 
 impl Messenger {
-    /// Creates a messenger that serves until `stop` is cancelled. Each self-test also reports the result of `warnings`.
+    /// Creates a messenger that serves until `stop` is cancelled. It regularly reports the result of `warnings`.
     pub fn new<F>(
         node: Arc<dyn MessageNode>,
         warnings: impl Fn() -> F + Send + Sync + 'static,

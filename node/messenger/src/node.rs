@@ -27,7 +27,8 @@ pub trait MessageConnection: Send + Sync {
     /// Returns the front node's public key.
     fn node_id(&self) -> PublicKey;
 
-    /// Gives the node a message whose first hop is that node.
+    /// Gives the node a message whose first hop is that node, and waits until the node has passed it on. A next node that
+    /// does not read its connection must not delay other messages.
     async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem>;
 
     /// Gives the node the self-test's probe, as a payer without a channel would.
@@ -38,7 +39,7 @@ pub trait MessageConnection: Send + Sync {
         true
     }
 
-    /// Returns the likely cause and the remedy if the probe did not arrive.
+    /// Returns the likely cause and the remedy if a stranger's probe did not arrive.
     fn silence_advice(&self) -> String;
 
     /// Returns the rate at which the node accepts messages from [`Self::send`], in bursts of three seconds.

@@ -1,4 +1,4 @@
-//! Keeps a transport connected to its node, and tests that the node relays a stranger's message to it.
+//! Keeps a transport connected to its node, and tests that the node relays messages in both directions.
 
 use crate::node::{MessageConnection, MessageNode, NodeProblem};
 use crate::transport::{Transport, report_queue_size};
@@ -21,15 +21,30 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(3);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The interval between self-tests, after a success and after a failure.
-const CHECK_INTERVAL: Duration = Duration::from_secs(300);
-const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval between self-tests, and the time for the tries of one probe. They bound the age of a reported success.
+const TEST_INTERVAL: Duration = Duration::from_secs(15);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// While the node is healthy, only one in this many self-tests also connects as a stranger and asks for warnings.
+const TESTS_PER_FULL_TEST: usize = 20;
 
 /// A self-test has several tries, because a busy node may drop any message.
 const PROBES: usize = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(3);
+
+const TOO_SLOW: &str = "the node was too slow to relay the proxy's test message: check its load";
+const LOST: &str = "the node took the proxy's test message, but did not relay it: check its load and its log";
+
+/// How a probe reaches the node.
+#[derive(Clone, Copy)]
+enum Origin {
+    /// On a new connection, as a payer's request does.
+    Stranger,
+    /// As a reply does. The node then delivers it as it delivers a request.
+    Cluster,
+}
 
 /// Asks the node what keeps some payers from reaching it.
 pub(crate) type Warnings = Arc<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>;
@@ -85,46 +100,75 @@ impl Upkeep {
     }
 
     async fn keep_checking(&self, connection: &dyn MessageConnection) -> Infallible {
-        let mut has_relayed = false;
         loop {
-            let (relays, warnings) =
-                tokio::join!(self.relays(connection), timeout(WARNINGS_TIMEOUT, (self.warnings)()));
-            let interval =
-                if relays == Ok(true) && warnings.is_ok() { CHECK_INTERVAL } else { RECHECK_INTERVAL };
+            let (for_stranger, warnings) = tokio::join!(
+                self.relays(connection, Origin::Stranger),
+                timeout(WARNINGS_TIMEOUT, (self.warnings)())
+            );
+            let tests = if for_stranger == Ok(true) && warnings.is_ok() { TESTS_PER_FULL_TEST } else { 1 };
             let mut warnings = warnings.unwrap_or_else(|_| {
                 vec![
                     "the node was too slow to report its addresses and permissions: check its load"
                         .to_owned(),
                 ]
             });
-            has_relayed |= relays == Ok(true);
-            let problem = match relays {
-                Ok(true) => String::new(),
-                Ok(false) => connection.silence_advice(),
-                // The node has not restarted, so it still relays for the peers that it has.
-                Err(problem) if has_relayed && connection.returns_probe() => {
-                    warnings.push(problem.0);
-                    String::new()
+            for _ in 0..tests {
+                let problem = match for_stranger {
+                    Ok(false) => connection.silence_advice(),
+                    _ => self.round_trip_problem(connection).await,
+                };
+                let works = problem.is_empty();
+                // A node that refuses new peers still relays for those that it has.
+                if works && let Err(refusal) = &for_stranger {
+                    warnings.push(refusal.0.clone());
                 }
-                Err(problem) => problem.0,
-            };
-            self.report(problem, warnings);
-            sleep(interval).await;
+                self.report(problem, warnings.clone());
+                sleep(TEST_INTERVAL).await;
+                if !works {
+                    break;
+                }
+            }
         }
     }
 
-    /// Returns whether a probe arrives, or why none can be sent.
-    async fn relays(&self, connection: &dyn MessageConnection) -> Result<bool, NodeProblem> {
-        let transport_id = self.transport.keys.transport.public_key(SECP256K1);
-        for _ in 0..PROBES {
-            let (message, path_key) = probe(&connection.node_id(), &transport_id, &mut rand::rng());
-            let arrived = self.transport.expect_probe(path_key);
-            connection.send_as_stranger(message).await?;
-            if !connection.returns_probe() || matches!(timeout(PROBE_TIMEOUT, arrived).await, Ok(Ok(()))) {
-                return Ok(true);
-            }
+    /// Returns why a message does not travel through the node and back, or an empty text if it does.
+    async fn round_trip_problem(&self, connection: &dyn MessageConnection) -> String {
+        let origin = if connection.returns_probe() { Origin::Cluster } else { Origin::Stranger };
+        match self.relays(connection, origin).await {
+            Ok(true) => String::new(),
+            Ok(false) => LOST.to_owned(),
+            Err(problem) => problem.0,
         }
-        Ok(false)
+    }
+
+    /// Returns whether a probe arrives, or why the last one could not be sent.
+    async fn relays(&self, connection: &dyn MessageConnection, origin: Origin) -> Result<bool, NodeProblem> {
+        let tries = Box::pin(async {
+            let mut result = Ok(false);
+            for _ in 0..PROBES {
+                result = self.send_probe(connection, origin).await;
+                if result == Ok(true) {
+                    break;
+                }
+            }
+            result
+        });
+        timeout(TEST_TIMEOUT, tries).await.unwrap_or_else(|_| Err(NodeProblem(TOO_SLOW.to_owned())))
+    }
+
+    async fn send_probe(
+        &self,
+        connection: &dyn MessageConnection,
+        origin: Origin,
+    ) -> Result<bool, NodeProblem> {
+        let transport_id = self.transport.keys.transport.public_key(SECP256K1);
+        let (message, path_key) = probe(&connection.node_id(), &transport_id, &mut rand::rng());
+        let arrived = self.transport.expect_probe(path_key);
+        match origin {
+            Origin::Stranger => connection.send_as_stranger(message).await?,
+            Origin::Cluster => connection.send(message).await?,
+        }
+        Ok(!connection.returns_probe() || matches!(timeout(PROBE_TIMEOUT, arrived).await, Ok(Ok(()))))
     }
 
     fn report(&self, problem: String, warnings: Vec<String>) {

@@ -17,6 +17,17 @@ const NODE: u8 = 1;
 const TRANSPORT: u8 = 2;
 const REQUESTS: u8 = 3;
 const REPLIES: u8 = 4;
+const OUTGOING: u8 = 9;
+
+/// What a node does with the messages that the cluster sends.
+#[derive(Clone, Copy, Default)]
+enum Sending {
+    #[default]
+    Works,
+    Loses,
+    Fails,
+    Hangs,
+}
 
 #[derive(Default)]
 struct NodeState {
@@ -25,6 +36,8 @@ struct NodeState {
     closed: CancellationToken,
     ignores_strangers: bool,
     refuses_strangers: bool,
+    sending: Sending,
+    /// The number of messages other than probes.
     sent: usize,
 }
 
@@ -34,6 +47,10 @@ struct FakeNode(Arc<Mutex<NodeState>>);
 impl FakeNode {
     fn forward(&self, path_key: PublicKey) {
         self.0.lock().inbox.as_ref().unwrap().try_send(message(path_key, 1_366)).unwrap();
+    }
+
+    fn relay(&self, probe: &OnionMessage) {
+        self.forward(Unblinder::new(&secret(NODE), &probe.path_key).next_path_key());
     }
 
     /// The test and the messenger each have one reference, and a connection is the third.
@@ -63,8 +80,15 @@ impl MessageConnection for FakeNode {
         public(NODE)
     }
 
-    async fn send(&self, _: OnionMessage) -> Result<(), NodeProblem> {
-        self.0.lock().sent += 1;
+    async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        let sending = self.0.lock().sending;
+        match sending {
+            Sending::Works if message.path_key == public(OUTGOING) => self.0.lock().sent += 1,
+            Sending::Works => self.relay(&message),
+            Sending::Loses => {}
+            Sending::Fails => return Err(NodeProblem("blocked".into())),
+            Sending::Hangs => std::future::pending().await,
+        }
         Ok(())
     }
 
@@ -73,7 +97,7 @@ impl MessageConnection for FakeNode {
             return Err(NodeProblem("full".into()));
         }
         if !self.0.lock().ignores_strangers {
-            self.forward(Unblinder::new(&secret(NODE), &probe.path_key).next_path_key());
+            self.relay(&probe);
         }
         Ok(())
     }
@@ -140,7 +164,7 @@ fn start() -> (FakeNode, Messenger) {
 
 async fn send(messenger: &Messenger, reply_to: Option<u64>) -> Result<(), Code> {
     let request = SendMessageRequest {
-        message: Some(message(public(9), 1_366).into()),
+        message: Some(message(public(OUTGOING), 1_366).into()),
         reply_path_key: reply_to.map(|_| public(REPLIES).serialize().to_vec()).unwrap_or_default().into(),
         exchange_id: reply_to.unwrap_or_default(),
     };
@@ -197,8 +221,24 @@ async fn the_status_reports_self_test_failures_and_connection_loss() {
     node.0.lock().closed.cancel();
     assert_eq!(replica.status().await.problem, "closed");
     assert_eq!(send(&messenger, None).await, Err(Code::Unavailable));
-    assert_eq!(replica.status().await.problem, "full");
+    assert_eq!(replica.status().await.warnings, ["full"]);
     assert_eq!(node.0.lock().connects, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_delivers_requests_but_no_replies_is_reported_within_half_a_minute() {
+    let (node, messenger) = start();
+    let (mut replica, _) = Replica::attach(&messenger).await;
+    for (sending, expected) in
+        [(Sending::Loses, "did not relay"), (Sending::Fails, "blocked"), (Sending::Hangs, "too slow")]
+    {
+        node.0.lock().sending = sending;
+        let failed_at = Instant::now();
+        let problem = replica.status().await.problem;
+        assert!(problem.contains(expected) && failed_at.elapsed().as_secs() < 30, "{problem}");
+        node.0.lock().sending = Sending::Works;
+        assert_eq!(replica.status().await.problem, "");
+    }
 }
 
 #[tokio::test(start_paused = true)]
