@@ -47,6 +47,7 @@ pub(super) enum Outcome {
     Limited,
     Deferred,
     Undelivered,
+    Unconfirmed,
     Failed,
 }
 
@@ -59,6 +60,7 @@ impl Outcome {
             Self::Limited => "limited",
             Self::Deferred => "deferred",
             Self::Undelivered => "undelivered",
+            Self::Unconfirmed => "unconfirmed",
             Self::Failed => "failed",
         };
         metrics::counter!("mux_offer_requests_total", "result" => result).increment(1);
@@ -87,7 +89,7 @@ impl OfferMessenger {
         if is_sent.is_err() {
             is_sent = timeout(ANSWER_TIMEOUT, delivery).await;
         }
-        let outcome = if is_sent == Ok(true) { outcome } else { Outcome::Undelivered };
+        let outcome = is_sent.unwrap_or(Err(Outcome::Undelivered)).err().unwrap_or(outcome);
         outcome.count();
         if outcome == Outcome::Invoice {
             metrics::histogram!("mux_offer_request_seconds").record(started.elapsed());
@@ -103,15 +105,22 @@ impl OfferMessenger {
         Some((outcome, reply, path))
     }
 
-    /// Returns whether a front node took the reply.
-    async fn deliver(self: &Arc<Self>, arrival: NodePubkey, path: MessagePath, reply: Contents) -> bool {
+    /// Fails unless a front node has passed the reply to the payer, or to a node that will relay it.
+    pub(super) async fn deliver(
+        self: &Arc<Self>,
+        arrival: NodePubkey,
+        path: MessagePath,
+        reply: Contents,
+    ) -> Result<(), Outcome> {
         let mut nodes = self.working_nodes();
         nodes.retain(|node| *node != arrival);
         nodes.insert(0, arrival);
         for (may_connect, limit) in [(false, RELAY_TIMEOUT), (true, ANSWER_TIMEOUT)] {
             for node in &nodes {
                 match timeout(limit, self.send_reply(*node, may_connect, path.clone(), reply.clone())).await {
-                    Ok(Ok(())) => return true,
+                    // A relay may silently drop the messages of a peer without a channel.
+                    Ok(Ok(())) if may_connect && path.hops.len() > 1 => return Err(Outcome::Unconfirmed),
+                    Ok(Ok(())) => return Ok(()),
                     failure => {
                         let failure = failure.map(|sent| sent.map_err(|error| error.to_string()));
                         tracing::debug!(front_node = %node.short(), ?failure, "could not send the reply to an invoice request")
@@ -119,7 +128,7 @@ impl OfferMessenger {
                 }
             }
         }
-        false
+        Err(Outcome::Undelivered)
     }
 
     async fn decide(self: &Arc<Self>, request: Box<Request>) -> (Outcome, Contents) {

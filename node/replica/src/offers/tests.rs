@@ -210,6 +210,26 @@ async fn a_reply_uses_the_arrival_node_then_another_and_then_a_new_connection() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reply_counts_as_sent_only_if_a_node_passes_it_on_over_a_channel() {
+    let replica = Replica::new();
+    replica.add(&[1]);
+    replica.run_for(SECOND).await;
+    let front = PublicKey::from_slice(&node(1).0).unwrap();
+    let (path, _) = muxd_offers::transport::request_path(&replica.messenger.setup.keys, &front);
+    let reply = muxd_offers::message::Contents::InvoiceError(Vec::new());
+    for (must_connect, fails_to_send, expected) in [
+        (false, false, Ok(())),
+        (true, false, Err(answer::Outcome::Unconfirmed)),
+        (false, true, Err(answer::Outcome::Undelivered)),
+    ] {
+        replica
+            .proxies
+            .at(1, |proxy| (proxy.must_connect, proxy.fails_to_send) = (must_connect, fails_to_send));
+        assert_eq!(replica.messenger.deliver(node(1), path.clone(), reply.clone()).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_payer_gets_the_reason_if_an_offer_is_unknown_disabled_or_expired() {
     let replica = Replica::new();
     let offer = replica.unstored(&[1]);

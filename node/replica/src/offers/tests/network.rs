@@ -33,6 +33,7 @@ pub(super) struct Proxy {
     pub(super) loses_requests: bool,
     /// Whether replies have a route only with `may_connect`.
     pub(super) must_connect: bool,
+    pub(super) fails_to_send: bool,
     pub(super) takes_requests: bool,
     pub(super) confirmed: usize,
     /// The `may_connect` of each route that was found for a reply.
@@ -118,6 +119,9 @@ impl MessageProxies for Proxies {
     async fn send(&self, node: NodePubkey, request: SendMessageRequest) -> Result<(), MessagingError> {
         let mut message = message::OnionMessage::try_from(request.message.unwrap()).unwrap();
         let mut number = number_of(node).unwrap();
+        if self.at(number, |proxy| proxy.fails_to_send) {
+            return Err(MessagingError::Closed);
+        }
         loop {
             let (peer, relayed) = relay(&secret(number), &message).unwrap();
             let Some(next) = number_of(NodePubkey(peer.serialize())) else {

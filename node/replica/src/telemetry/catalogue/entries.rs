@@ -582,19 +582,19 @@ pub const CATALOGUE: &[Metric] = &[
         ),
     ),
     with(
-        &["invoice", "refused", "failed", "undelivered", "invalid", "limited", "deferred"],
+        &["invoice", "refused", "failed", "undelivered", "unconfirmed", "invalid", "limited", "deferred"],
         counter(
             "mux_offer_requests_total",
             &["result"],
             "Invoice requests for offers: invoice (sent), refused (wrong terms or inactive offer), failed (no invoice could be \
-             created), undelivered (no front node took the reply), invalid (unreadable), limited (too many at once), deferred \
-             (left to another replica)",
+             created), undelivered (no front node passed the reply on), unconfirmed (sent to a relay without a channel, which \
+             may drop it), invalid (unreadable), limited (too many at once), deferred (left to another replica)",
         ),
     ),
     histogram(
         "mux_offer_request_seconds",
         &[],
-        "Time from receiving an invoice request until a proxy has taken the invoice",
+        "Time from receiving an invoice request until a front node has passed the invoice on",
     ),
     gauge(
         "mux_offers_active",
@@ -652,7 +652,7 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "mux_proxy_onion_transport_up",
         &[],
-        "`muxd proxy`: 1 if the node relays onion messages to the proxy. 0 if it does not, or if no replica needs them any \
+        "`muxd proxy`: 1 if the node relays onion messages both ways. 0 if it does not, or if no replica needs them any \
          more. Absent until one does",
     ),
     gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
