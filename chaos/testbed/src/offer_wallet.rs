@@ -1,4 +1,4 @@
-//! A regtest wallet for BOLT 12 offers, which is a peer of one simulated LND.
+//! A regtest wallet for BOLT 12 offers, which is a peer of one LND.
 //!
 //! It uses the cluster's own encoders, so only the tests on real nodes show compatibility with other wallets.
 
@@ -18,6 +18,7 @@ use muxd_offers::offer::{self, OfferSpec};
 use muxd_offers::request::Request;
 use muxd_offers::transport::{request_path, transport_key};
 use secp256k1::{PublicKey, SECP256K1, SecretKey};
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::{sync::mpsc, time::timeout};
 
@@ -45,14 +46,24 @@ pub struct OfferWallet {
 }
 
 impl OfferWallet {
-    /// Connects a new wallet to a node.
+    /// Connects a new wallet to a simulated LND.
     pub async fn connect(lnd: &Lnd) -> Result<Self> {
+        Self::connect_to(PublicKey::from_slice(&lnd.node.0)?, lnd.peer_address).await
+    }
+
+    /// Connects a new wallet to any node.
+    pub async fn connect_to(node: PublicKey, address: SocketAddr) -> Result<Self> {
         let keys = Box::new(ClusterKeys::derive(&ClusterSeed::generate(&mut rand::rng())));
-        let node = PublicKey::from_slice(&lnd.node.0)?;
         let (peer_key, (arrivals, inbox)) = (transport_key(&keys, &node), mpsc::channel(INBOX_MAX));
         let peer = Peer::new(peer_key, move |_, message| drop(arrivals.try_send(message)));
-        peer.connect(node, &lnd.peer_address.to_string()).await?;
+        peer.connect(node, &address.to_string()).await?;
         Ok(Self { keys, peer_key, node, peer, inbox })
+    }
+
+    /// Returns the key by which the node knows this wallet.
+    #[must_use]
+    pub fn node_id(&self) -> PublicKey {
+        self.peer_key.public_key(SECP256K1)
     }
 
     /// Builds a request for an offer with an amount. Its reply path starts at the wallet, so the cluster needs a route.
@@ -63,7 +74,7 @@ impl OfferWallet {
         let destination =
             fetch.destinations().into_iter().find(|path| path.first_node == FirstNode::Key(self.node));
         let destination = destination.context("no path of the offer starts at the wallet's node")?;
-        let own = self.peer_key.public_key(SECP256K1);
+        let own = self.node_id();
         let back = blind(&SecretKey::from_slice(&rand::random::<[u8; 32]>())?, &[(own, Vec::new())]);
         let back = MessagePath { first_node: FirstNode::Key(own), path_key: back.path_key, hops: back.hops };
         let message = seal(&[self.node], &destination, &fetch.contents(), Some(&back), rng)?;

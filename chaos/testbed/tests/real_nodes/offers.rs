@@ -8,6 +8,7 @@ mod gossip;
 mod paying;
 mod receiving;
 mod setup;
+mod transport;
 
 use super::Backend;
 use super::backend::LND_0_20;
@@ -50,6 +51,15 @@ async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: 
         faults::refuse_a_payment(&net, &offer, front).await;
     }
     faults::claim_on_chain(&mut net, &offer, "carol").await;
+    net.end().await;
+}
+
+// The peer that stops reading is alice's, who is the same LND on every CLN backend.
+scenario!([cln_26_06]: peers_without_a_channel_keep_no_reply_or_request_from_arriving);
+async fn peers_without_a_channel_keep_no_reply_or_request_from_arriving(backend: Backend) {
+    let net = OfferNetwork::start(backend).await;
+    Box::pin(transport::with_a_connection_to_the_edge(&net)).await;
+    Box::pin(transport::with_a_peer_that_does_not_read(&net)).await;
     net.end().await;
 }
 
