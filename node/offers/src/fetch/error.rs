@@ -47,7 +47,7 @@ pub enum FetchError {
     /// LDK refused to sign the request.
     #[error("the request for this offer is invalid, because {0}: {ASK}")]
     Request(Violation),
-    /// The payee sent an `invoice_error`. Its text is truncated and escaped.
+    /// The payee sent an `invoice_error`. Its text is shortened and escaped.
     #[error("the payee refused the request: \"{0}\"")]
     Refused(String),
     /// The invoice violates BOLT 12.
@@ -78,6 +78,22 @@ impl FetchError {
         let mut rest = bytes;
         let prefixed = <InvoiceError as Readable>::read(&mut rest).ok().filter(|_| rest.is_empty());
         let reason = prefixed.map(|error| error.message.0).or_else(standard).unwrap_or_default();
-        Self::Refused(shown::line(&reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]).into_owned())
+        Self::Refused(shown::line(&shorten(&reason)).into_owned())
     }
+}
+
+/// Omits the encoded request, which CLN puts before its reason, and then the middle of a text that is still too long.
+fn shorten(reason: &str) -> String {
+    let text = match reason.split_once("lnr1") {
+        Some((before, request)) => {
+            format!("{before}lnr1…{}", request.trim_start_matches(|c: char| c.is_ascii_alphanumeric()))
+        }
+        None => reason.to_owned(),
+    };
+    if text.len() <= REASON_BYTES_MAX {
+        return text;
+    }
+    let half = REASON_BYTES_MAX / 2;
+    let (head, tail) = (text.floor_char_boundary(half), text.ceil_char_boundary(text.len() - half));
+    format!("{}…{}", &text[..head], &text[tail..])
 }

@@ -170,10 +170,17 @@ fn a_path_that_starts_at_an_scid_is_usable_only_once_its_first_node_is_resolved(
 }
 
 #[test]
-fn an_invoice_error_is_parsed_in_both_encodings_and_its_text_is_escaped_and_truncated() {
-    for (sent, shown) in
-        [("sold\nout".to_owned(), "sold\\nout".to_owned()), ("茶".repeat(999), "茶".repeat(85))]
-    {
+fn an_invoice_error_is_parsed_in_both_encodings_and_its_text_is_escaped_and_keeps_its_end() {
+    let (tea, request) = ("茶".repeat(42), "q7".repeat(900));
+    for (sent, shown) in [
+        ("sold\nout".to_owned(), "sold\\nout".to_owned()),
+        ("茶".repeat(999), format!("{tea}…{tea}")),
+        (format!("{request}\x1b!"), format!("{}…{}\\x1b!", "q7".repeat(64), "q7".repeat(63))),
+        (
+            format!("Failed invreq lnr1{request}: Offer no longer available"),
+            "Failed invreq lnr1…: Offer no longer available".to_owned(),
+        ),
+    ] {
         for reply in [refusal(&sent), Contents::InvoiceError(InvoiceError::from_string(sent).encode())] {
             assert_eq!(verify(&reply), Err(FetchError::Refused(shown.clone())));
         }
