@@ -22,7 +22,7 @@ describe("the Offers page", () => {
     await click(page, "Create");
     await seesCode(page);
     id = page.url().split("/").at(-1);
-    for (const text of [HOSTILE, "2,500 sat", "Up to 5 items"]) await sees(page, text);
+    for (const text of ["cannot choose a quantity", HOSTILE, "2,500 sat", "Up to 5 items"]) await sees(page, text);
 
     await page.getByPlaceholder("tips@example.com").fill(" ₿Tips@Example.com ");
     await click(page, "Show record");

@@ -120,7 +120,11 @@ function openCreateDialog() {
       "details",
       {},
       h("summary", {}, "More options"),
-      field("Maximum quantity", input("quantity", "numeric"), "The amount is then the price of one item."),
+      field(
+        "Maximum quantity",
+        input("quantity", "numeric"),
+        "The amount is then the price of one item. Some wallets cannot pay such an offer.",
+      ),
       !ownApplication() && field("Application", input("application"), "It owns the offer and its invoices."),
       field(
         "Front nodes",

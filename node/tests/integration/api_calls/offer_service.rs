@@ -115,6 +115,16 @@ async fn create_offer_is_idempotent_and_uses_only_front_nodes_with_a_proxy() {
 }
 
 #[tokio::test]
+async fn creating_an_offer_with_a_quantity_warns_that_some_wallets_cannot_pay_it() {
+    let (_server, mut client) = start().await;
+    for (quantity_max, warns) in [(0, false), (1, false), (2, true)] {
+        let request = CreateOfferRequest { amount_msat: 1_000, quantity_max, ..Default::default() };
+        let warnings = client.create_offer(request).await.unwrap().into_inner().warnings;
+        assert_eq!(warnings.iter().any(|warning| warning.contains("xpay")), warns, "{warnings:?}");
+    }
+}
+
+#[tokio::test]
 async fn an_idempotency_key_header_and_a_base64_offer_id_are_accepted() {
     let (_server, mut client) = start().await;
     let mut request = tonic::Request::new(CreateOfferRequest::default());

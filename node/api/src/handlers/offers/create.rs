@@ -23,6 +23,9 @@ const EXPIRY_YEARS_MAX: u64 = 50;
 /// The difference between an offer's stored lifetime and the requested one that a slow commit can explain.
 const LIFETIME_SLACK_S: u64 = 30;
 
+const QUANTITY_WARNING: &str = "wallets that cannot choose a quantity, such as Core Lightning's xpay, cannot pay this \
+                                offer: create one without a maximum quantity for them";
+
 pub(super) async fn create(
     context: &Context,
     request: CreateOfferRequest,
@@ -198,6 +201,9 @@ fn warnings(offer: &Offer) -> Vec<String> {
         ];
     }
     let mut warnings = Vec::new();
+    if offer.quantity_max > 0 {
+        warnings.push(QUANTITY_WARNING.into());
+    }
     if let [only] = offer.paths.as_slice() {
         warnings.push(format!(
             "the offer has only one front node, so it cannot be paid while {} is down, and no node can be added later",

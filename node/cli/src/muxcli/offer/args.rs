@@ -70,7 +70,7 @@ pub struct NewOffer {
     /// Time until the offer expires, in seconds or with a unit such as 1h or 30d. Default: never.
     #[arg(long, value_name = "TIME", value_parser = expiry)]
     pub expiry: Option<u64>,
-    /// Most items in one payment.
+    /// Most items in one payment. Wallets that cannot choose a quantity cannot pay such an offer.
     #[arg(long, value_name = "NUMBER", requires = "amount", value_parser = quantity)]
     pub max_quantity: Option<u64>,
     /// Application that owns the offer and its invoices.
