@@ -26,10 +26,10 @@ const CONFIRM_AFTER: Duration = Duration::from_millis(800);
 
 /// Creates the invoices for offers.
 pub trait BlindedIssuer: Send + Sync {
-    /// Creates a stateless invoice with a new hash. Runs on a blocking thread.
+    /// Creates a stateless invoice with a new hash, which expires no later than its offer. Runs on a blocking thread.
     ///
     /// # Errors
-    /// The reason, which is not for payers.
+    /// [`RequestError::Expired`], or a reason that is not for payers.
     fn issue_blinded(
         &self,
         owner: Option<ApplicationId>,
@@ -144,6 +144,9 @@ impl OfferMessenger {
         let signed = self.paced(move |setup| sign_invoice(setup, owner, &request)).await;
         match signed.unwrap_or_else(|error| Err(error.into())) {
             Ok(invoice) => (Outcome::Invoice, invoice),
+            Err(error) if error.downcast_ref::<RequestError>() == Some(&RequestError::Expired) => {
+                (Outcome::Refused, refusal(&error.to_string()))
+            }
             Err(error) => {
                 let error = format!("{error:#}");
                 tracing::debug!(offer = %id, error, "could not create an invoice for an offer");

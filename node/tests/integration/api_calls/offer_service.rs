@@ -11,6 +11,7 @@ use mux_raft::types::{Msat, NodePubkey};
 use muxd::keys::{ClusterKeys, ClusterSeed, Network};
 use muxd::macaroon::Bakery;
 use muxd_offers::offer::{self, OfferSpec};
+use muxd_offers::request::RequestError;
 use muxd_replica::offers::{BlindedIssuer as _, MessageProxies, MessagingError};
 use secp256k1::PublicKey;
 use std::sync::Arc;
@@ -182,6 +183,25 @@ async fn payment_paths_include_a_front_node_that_carries_no_onion_messages() {
         note: String::new(),
     };
     assert_eq!(server.context.issue_blinded(None, Msat(1_000), &payment).unwrap().paths.len(), 3);
+}
+
+#[tokio::test]
+async fn an_invoice_expires_no_later_than_its_offer() {
+    let (server, mut client) = start().await;
+    let mut payments = Vec::new();
+    for expiry_seconds in [600, 7_200, 0] {
+        let request = CreateOfferRequest { expiry_seconds, ..Default::default() };
+        let id = client.create_offer(request).await.unwrap().into_inner().offer.unwrap().id;
+        let offer = OfferId(id[..].try_into().unwrap());
+        payments.push(OfferPayment { offer, quantity: None, payer_key: front_node(9), note: String::new() });
+    }
+    let expiry_s = |at: usize| {
+        let issued = server.context.issue_blinded(None, Msat(1_000), &payments[at]);
+        issued.map(|invoice| invoice.expiry_s).map_err(|error| error.downcast::<RequestError>().ok())
+    };
+    assert_eq!([0, 1, 2].map(expiry_s), [Ok(600), Ok(3_600), Ok(3_600)]);
+    server.consensus.advance(600_000);
+    assert_eq!(expiry_s(0), Err(Some(RequestError::Expired)));
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use mux_raft::machine::offers::OfferPayment;
 use mux_raft::types::{ApplicationId, Msat};
 use muxd_lightning::blinding::BlindedInvoice;
 use muxd_lightning::invoice::{self, InvoiceDescription, InvoiceHash, InvoiceSpec, Issuer};
+use muxd_offers::request::RequestError;
 use muxd_replica::offers::{BlindedIssuer, MessageProxies, MessengerSetup, OfferMessenger};
 use std::sync::Arc;
 
@@ -46,6 +47,14 @@ impl BlindedIssuer for Context {
     ) -> anyhow::Result<BlindedInvoice> {
         // The payer does not learn the reason.
         self.require_disk_space(NewWork::IncomingPayment, owner).map_err(anyhow::Error::msg)?;
+        let (now_s, log_offset_s) =
+            self.invoice_time().map_err(|_| anyhow!("the recipient cannot tell the time"))?;
+        // The payment secret contains the expiry, so the cluster also refuses HTLCs once the offer has expired.
+        let end_ms = self.read_cluster(|state| state.offer(&payment.offer)?.record.expires_at_ms);
+        let remaining_s = end_ms.map_or(u64::MAX, |end_ms| (end_ms / 1_000).saturating_sub(now_s));
+        if remaining_s == 0 {
+            return Err(RequestError::Expired.into());
+        }
         let (defaults, facts) = (&self.config.invoices, self.node_facts());
         // Strangers must not be able to steer the rotation of BOLT 11 invoices.
         let turn = usize::from(rand::random::<u16>());
@@ -59,14 +68,12 @@ impl BlindedIssuer for Context {
             amount_msat: amount,
             description: InvoiceDescription::Plain(String::new()),
             label: None,
-            expiry_s: defaults.expiry_secs,
+            expiry_s: defaults.expiry_secs.min(remaining_s),
             min_final_cltv: defaults.min_final_cltv,
             fallback: None,
             hints,
         };
         invoice::make_payable(&mut spec, margin_blocks);
-        let (now_s, log_offset_s) =
-            self.invoice_time().map_err(|_| anyhow!("the recipient cannot tell the time"))?;
         let issuer = Issuer { mark, owner, log_offset_s };
         let mut invoice = invoice::create_blinded(
             &self.keys,
