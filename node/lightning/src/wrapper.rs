@@ -28,8 +28,8 @@ const CLTV_DELTA_MAX: u16 = 2_016;
 /// The capacity of a BOLT 11 field.
 const FIELD_BYTES_MAX: usize = 639;
 
-/// The most data per hop that LND decodes.
-const HOP_DATA_BYTES_MAX: usize = 535;
+/// LND decodes at most 535 bytes of data per hop, which only a path of one hop can reach.
+const SINGLE_HOP_BYTES_MAX: usize = 633;
 
 /// The characters for all paths. The rest of a payment's record is for the other fields and the caller's options.
 const PATHS_CHARS_MAX: usize = ORDER_BYTES_MAX - 1_500;
@@ -50,9 +50,37 @@ pub enum WrapError {
     /// No path is usable. The text explains the first one.
     #[error("LND can use none of the invoice's payment paths, because {0}")]
     UnusablePaths(&'static str),
+    /// No path is usable, and the first one is too long. A payer cannot shorten a path, because each hop's key depends
+    /// on the hop before it.
+    #[error(
+        "LND can use none of the invoice's payment paths, because a path has {bytes} bytes and LND reads at most \
+         {bytes_max}: ask the receiver for a BOLT 11 invoice, or for shorter paths (in Eclair, \
+         `eclair.offers.payment-path-length = 3`)"
+    )]
+    PathTooLong {
+        /// The length of the path's BOLT 11 field.
+        bytes: usize,
+        /// The limit for that path.
+        bytes_max: usize,
+    },
     /// BOLT 11 cannot express the invoice.
     #[error("the invoice's amount or creation time is out of range")]
     OutOfRange,
+}
+
+impl WrapError {
+    /// Returns the message for a payer who sent this note. It mentions the note only if that can be the cause.
+    #[must_use]
+    pub fn explain(&self, note: &str) -> String {
+        match self {
+            Self::PathTooLong { bytes, bytes_max } if *bytes <= bytes_max + note.len() => {
+                format!(
+                    "{self}. Some receivers copy the note into their paths, so a shorter note may also help"
+                )
+            }
+            _ => self.to_string(),
+        }
+    }
 }
 
 /// Returns a payment request for a verified invoice. It leaves out the paths that LND cannot use and the last ones that
@@ -123,14 +151,14 @@ fn path_fields(invoice: &BlindedInvoice) -> Result<Vec<RawTaggedField>, WrapErro
     let (mut fields, mut chars, mut problem, mut final_delta) = (Vec::new(), 0, None, None);
     let mut accepted = Vec::new();
     for path in &invoice.paths {
-        match check(path, invoice).and_then(|()| encode(path)) {
+        match check(path, invoice).map_err(WrapError::UnusablePaths).and_then(|()| encode(path)) {
             Err(why) => problem = problem.or(Some(why)),
             Ok(encoded) if chars + encoded.len() > PATHS_CHARS_MAX => break,
             Ok(encoded) => {
                 accepted.push(keys(path));
                 if !are_separate(&accepted) {
                     accepted.pop();
-                    problem = problem.or(Some(MALFORMED));
+                    problem = problem.or(Some(WrapError::UnusablePaths(MALFORMED)));
                     continue;
                 }
                 chars += encoded.len();
@@ -140,7 +168,7 @@ fn path_fields(invoice: &BlindedInvoice) -> Result<Vec<RawTaggedField>, WrapErro
         }
     }
     if fields.is_empty() {
-        return Err(problem.map_or(WrapError::NoPath, WrapError::UnusablePaths));
+        return Err(problem.unwrap_or(WrapError::NoPath));
     }
     // For a path of one hop, LND checks the caller's `cltv_limit` against this field instead of the path's delta.
     let final_delta = final_delta.map(|delta| MinFinalCltvExpiryDelta(delta.into()));
@@ -168,9 +196,7 @@ fn check(path: &PaymentPath, invoice: &BlindedInvoice) -> Result<(), &'static st
     Ok(())
 }
 
-fn encode(path: &PaymentPath) -> Result<Vec<Fe32>, &'static str> {
-    const TOO_LONG: &str =
-        "a path is too long: use a shorter note, or ask the receiver for a BOLT 11 invoice";
+fn encode(path: &PaymentPath) -> Result<Vec<Fe32>, WrapError> {
     let mut bytes = Vec::new();
     bytes.extend(path.fee_base_msat.to_be_bytes());
     bytes.extend(path.fee_ppm.to_be_bytes());
@@ -180,20 +206,22 @@ fn encode(path: &PaymentPath) -> Result<Vec<Fe32>, &'static str> {
     // The path has no features.
     bytes.extend(0_u16.to_be_bytes());
     bytes.extend(path.path_key.serialize());
-    bytes.push(u8::try_from(path.hops.len()).map_err(|_| TOO_LONG)?);
+    // A path whose count or lengths overflow is refused below.
+    bytes.push(u8::try_from(path.hops.len()).unwrap_or(u8::MAX));
     for (position, hop) in path.hops.iter().enumerate() {
         let node = if position == 0 { path.first_node } else { hop.node_id };
         bytes.extend(node.serialize());
         let [.., high, low] = hop.encrypted_data.len().to_be_bytes();
-        match hop.encrypted_data.len() {
-            0..0xfd => bytes.push(low),
-            0xfd..=HOP_DATA_BYTES_MAX => bytes.extend([0xfd, high, low]),
-            _ => return Err(TOO_LONG),
+        if hop.encrypted_data.len() < 0xfd {
+            bytes.push(low);
+        } else {
+            bytes.extend([0xfd, high, low]);
         }
         bytes.extend_from_slice(&hop.encrypted_data);
     }
-    if bytes.len() > FIELD_BYTES_MAX {
-        return Err(TOO_LONG);
+    let bytes_max = if path.hops.len() == 1 { SINGLE_HOP_BYTES_MAX } else { FIELD_BYTES_MAX };
+    if bytes.len() > bytes_max {
+        return Err(WrapError::PathTooLong { bytes: bytes.len(), bytes_max });
     }
     Ok(field(BLINDED_PATH_TAG, &bytes.into_iter().bytes_to_fes().collect::<Vec<_>>()))
 }

@@ -70,8 +70,8 @@ fn the_delta_of_a_single_hop_counts_towards_the_cltv_limit() {
 fn an_unusable_path_is_skipped_and_causes_an_error_if_it_is_the_only_path() {
     let good = || path(&[252, 255]);
     for (bad, expected) in [
-        (path(&[252, 256]), "too long"),
-        (path(&[536]), "too long"),
+        (path(&[252, 256]), "has 640 bytes and LND reads at most 639"),
+        (path(&[536]), "has 634 bytes and LND reads at most 633"),
         (path(&[]), "malformed"),
         (path(&[50, 0]), "malformed"),
         (PaymentPath { first_node: key(4), ..good() }, "malformed"),
@@ -85,6 +85,17 @@ fn an_unusable_path_is_skipped_and_causes_an_error_if_it_is_the_only_path() {
         assert_eq!(wrapped(&invoice(vec![bad, good()])).unwrap().blinded_paths.len(), 1);
     }
     assert_eq!(wrapped(&invoice(Vec::new())), Err(WrapError::NoPath));
+}
+
+#[test]
+fn the_error_for_eclairs_default_paths_names_their_length_and_mentions_only_a_note_that_could_explain_it() {
+    let error = wrapped(&invoice(vec![path(&[54, 54, 54, 54, 226]); 2])).unwrap_err();
+    assert_eq!(error, WrapError::PathTooLong { bytes: 674, bytes_max: 639 });
+    for (note_bytes, is_mentioned) in [(0, false), (34, false), (35, true)] {
+        let text = error.explain(&"x".repeat(note_bytes));
+        assert!(text.contains("674 bytes") && text.contains("note") == is_mentioned, "{text}");
+    }
+    assert!(wrapped(&invoice(vec![path(&[54, 54, 54, 226])])).is_ok(), "the remedy should work");
 }
 
 #[test]

@@ -53,9 +53,10 @@ pub(super) async fn fetch(
     let (invoice, blinded) = messenger.fetch(fetch, deadline).await.map_err(api_error)?;
     record_payment_hash(&invoice.hash);
     let wrapper = wrap(&blinded, context.config.network, &invoice.description, &mut rand::rng());
+    let note = &request.get_ref().payer_note;
     Ok(FetchInvoiceResponse {
         hash: bytes(&invoice.hash.0),
-        payment_request: wrapper.map_err(|error| ApiError::Precondition(error.to_string()))?,
+        payment_request: wrapper.map_err(|error| ApiError::Precondition(error.explain(note)))?,
         invoice: invoice.invoice,
         amount_msat: invoice.amount_msat.0,
         description: invoice.description,
