@@ -10,9 +10,10 @@ use lightning::types::features::BlindedHopFeatures;
 use lightning::util::ser::Writeable as _;
 use mux_machine::machine::offers::{NOTE_BYTES_MAX, OfferId, OfferPayment};
 use mux_machine::types::{Msat, NodePubkey};
-use muxd_lightning::blinding::{BlindedInvoice, PaymentPath};
+use muxd_lightning::blinding::{BlindedInvoice, PaymentPath, Unblinder};
 use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_lightning::onion::message::TlvStream;
+use secp256k1::{PublicKey, SECP256K1, SecretKey};
 use std::time::Duration;
 
 /// The longest request, which the reply has to repeat. The largest offer leaves more than 2,000 bytes for a note.
@@ -45,6 +46,17 @@ pub enum RequestError {
     /// The invoice has no path or another amount, or the offer is another node's.
     #[error("the invoice cannot be signed, because {0}")]
     Invoice(Violation),
+}
+
+/// Returns whether a request that reached `node` with `path_key` came over a path of the offer that it contains. BOLT 12
+/// forbids any reply otherwise, even a refusal, because that would link the offer to the other path.
+#[must_use]
+pub fn arrived_on_offer_path(request: &[u8], node: &SecretKey, path_key: &PublicKey) -> bool {
+    // A path ends with the blinded key that decrypted the message. Searching for that key saves parsing a stranger's
+    // paths, and an invented offer that contains it gets no invoice.
+    let blinded = Unblinder::new(node, path_key).onion_key().public_key(SECP256K1).serialize();
+    let stream = TlvStream::decode(request).unwrap_or_default();
+    stream.get(fields::OFFER_PATHS).unwrap_or_default().windows(blinded.len()).any(|bytes| bytes == blinded)
 }
 
 /// A signed request that meets the terms of the offer that it contains. The payer can invent that offer, so the caller

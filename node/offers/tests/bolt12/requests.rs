@@ -11,9 +11,10 @@ use muxd_lightning::keys::Network;
 use muxd_lightning::onion::message::TlvStream;
 use muxd_offers::fetch::Fetch;
 use muxd_offers::offer::{self, OfferSpec};
-use muxd_offers::request::{Request, RequestError, refusal};
+use muxd_offers::request::{Request, RequestError, arrived_on_offer_path, refusal};
 use muxd_offers::signature::sign_request;
-use secp256k1::{SECP256K1, Secp256k1};
+use muxd_offers::transport::{reply_path, request_path};
+use secp256k1::{PublicKey, SECP256K1, Secp256k1};
 
 fn fields(spec: &OfferSpec) -> TlvStream {
     let fetch = Fetch::new(&offer_of(spec), NETWORK, Some(Msat(2_000)), None, "", NOW_MS, &mut rng());
@@ -76,6 +77,59 @@ fn invalid_requests_are_refused() {
     for length in 0..valid.bytes().len() {
         assert!(Request::parse(&valid.bytes()[..length], NETWORK, NOW_MS).is_err());
     }
+}
+
+#[test]
+fn a_request_that_lacks_a_required_field_or_has_a_forbidden_one_is_refused() {
+    let signed = |spec: &OfferSpec| {
+        TlvStream::decode(&sign_request(&fields(spec), &secret(9).keypair(SECP256K1)).unwrap()).unwrap()
+    };
+    let without = |spec: &OfferSpec, removed: u64| signed(spec).only(|tlv_type| tlv_type != removed);
+    let hopless = [public(2).serialize().as_slice(), &public(3).serialize(), &[0]].concat();
+    for (changed, cause) in [
+        (without(&spec(), 0), "MissingPayerMetadata"),
+        (without(&spec(), 80), "UnsupportedChain"),
+        (without(&spec(), 86), "MissingQuantity"),
+        (without(&spec(), 88), "MissingPayerSigningPubkey"),
+        (without(&spec(), 240), "MissingSignature"),
+        (without(&bare_spec(), 82), "MissingAmount"),
+        (signed(&bare_spec()).with_number(86, Some(1)), "UnexpectedQuantity"),
+        (signed(&spec()).with(89, [0xff_u8]), "malformed"),
+        (signed(&spec()).with(90, hopless), "malformed"),
+        (signed(&spec()).with(91, "\x01!\x01b"), "malformed"),
+        (signed(&spec()).with(158, ""), "malformed"),
+        (signed(&spec()).with(1_001, ""), "malformed"),
+        (signed(&spec()).with(3_000_000_001, ""), "malformed"),
+    ] {
+        assert_refused(Request::parse(&changed.encode(), NETWORK, NOW_MS), cause);
+    }
+    assert!(read(&fields(&spec()).with(91, "\x01a\x01b")).is_ok());
+}
+
+#[test]
+fn a_request_with_odd_or_zero_padded_features_is_accepted() {
+    for bits in [vec![], vec![0_u8], vec![2, 0], vec![0, 2]] {
+        let signed = sign_request(&fields(&spec()).with(84, bits.as_slice()), &secret(9).keypair(SECP256K1));
+        assert_eq!(unsigned(reply(&signed.unwrap(), &invoice()).bytes()).get(84), Some(bits.as_slice()));
+    }
+}
+
+#[test]
+fn a_note_of_several_lines_is_sent_and_received_unchanged() {
+    let fetch = Fetch::new(&offer_of(&spec()), NETWORK, None, None, "a\nb", NOW_MS, &mut rng()).unwrap();
+    assert_eq!(Request::parse(fetch.contents().bytes(), NETWORK, NOW_MS).unwrap().payment().note, "a\nb");
+}
+
+#[test]
+fn a_request_counts_as_arrived_only_on_a_path_of_its_own_offer() {
+    let arrived =
+        |request: &[u8], path_key: PublicKey| arrived_on_offer_path(request, keys().node_secret(), &path_key);
+    let through = |front: u8| request_path(&keys(), &public(front)).1;
+    let request = fields(&spec()).encode();
+    assert_eq!([2, 3, 4].map(|front| arrived(&request, through(front))), [true, true, false]);
+    assert!(!arrived(&request, reply_path(&keys(), &public(2), &[], &mut rng()).1));
+    assert!(!arrived(&fields(&spec()).only(|tlv_type| tlv_type != 16).encode(), through(2)));
+    assert!(!arrived(&request[..request.len() - 1], through(2)));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use mux_raft::machine::offers::{OfferId, OfferPayment};
 use mux_raft::types::{ApplicationId, Msat, NodePubkey};
 use muxd_lightning::blinding::BlindedInvoice;
 use muxd_offers::message::{Contents, MessagePath, OnionMessage, Received, open, seal};
-use muxd_offers::request::{Request, RequestError, refusal};
+use muxd_offers::request::{Request, RequestError, arrived_on_offer_path, refusal};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -195,6 +195,9 @@ fn read_request(
     let message = OnionMessage::try_from(queued.message?).ok()?;
     let Received { contents, reply_path } = open(setup.keys.node_secret(), &message).ok()?;
     let (Contents::InvoiceRequest(bytes), Some(path)) = (contents, reply_path) else { return None };
+    if !arrived_on_offer_path(&bytes, setup.keys.node_secret(), &message.path_key) {
+        return None;
+    }
     let request = Request::parse(&bytes, setup.network, setup.consensus.state().read(State::date_ms));
     Some((request.map(Box::new), path))
 }

@@ -243,6 +243,33 @@ async fn a_payer_gets_the_reason_if_an_offer_is_unknown_disabled_or_expired() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_that_arrives_on_another_offers_path_gets_no_reply() {
+    use muxd_offers::message::seal;
+    use muxd_offers::transport::{reply_path, request_path};
+    let replica = Replica::new();
+    let (keys, record) = (&replica.messenger.setup.keys, replica.add(&[1]));
+    replica.add(&[2]);
+    replica.run_for(SECOND).await;
+    let offer = offer::parse(&offer::text(&record.encoded)).unwrap();
+    let fetch = Fetch::new(&offer, Network::Regtest, None, None, "", NOW_MS, &mut rand::rng()).unwrap();
+    for (number, replies) in [(2, 0), (1, 1)] {
+        let front = secp256k1::PublicKey::from_slice(&node(number).0).unwrap();
+        let (path, back) = (request_path(keys, &front).0, reply_path(keys, &front, &[], &mut rand::rng()).0);
+        let sealed = seal(&[front], &path, &fetch.contents(), Some(&back), &mut rand::rng()).unwrap();
+        let request = mux_proto::mux::proxy::v1::SendMessageRequest {
+            message: Some(sealed.into()),
+            ..Default::default()
+        };
+        replica.messenger.setup.proxies.send(node(number), request).await.unwrap();
+        replica.run_for(SECOND).await;
+        assert_eq!(
+            replica.proxies.at(number, |proxy| (proxy.confirmed, proxy.reply_routes.len())),
+            (1, replies)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lagging_replica_catches_up_before_it_answers() {
     let replica = Replica::new();
     let offer = replica.unstored(&[1]);

@@ -588,7 +588,8 @@ pub const CATALOGUE: &[Metric] = &[
             &["result"],
             "Invoice requests for offers: invoice (sent), refused (wrong terms or inactive offer), failed (no invoice could be \
              created), undelivered (no front node passed the reply on), unconfirmed (sent to a relay without a channel, which \
-             may drop it), invalid (unreadable), limited (too many at once), deferred (left to another replica)",
+             may drop it), invalid (unreadable, or not on its offer's path), limited (too many at once), deferred (left to \
+             another replica)",
         ),
     ),
     histogram(
