@@ -8,6 +8,7 @@ mod gossip;
 mod paying;
 mod receiving;
 mod setup;
+mod terms;
 mod transport;
 
 use super::Backend;

@@ -39,7 +39,7 @@ fn payment_path(path: &Value) -> PaymentPath {
 }
 
 /// Lets dave fetch an invoice whose path starts at alice, and returns it as a payment request that LND can pay.
-async fn fetch_for_lnd(net: &OfferNetwork, offer: &Offer) -> String {
+pub async fn fetch_for_lnd(net: &OfferNetwork, offer: &Offer) -> String {
     let dave = &net.clns[0].client;
     // A payer deducts only the discount of a path's first node.
     let decoded = net
