@@ -42,7 +42,7 @@ pub use journal::{
 };
 pub use links::Links;
 pub(crate) use lnd_calls::tips::old_block_age;
-pub use reach::{ListedChannel, Reach};
+pub use reach::{ListedChannel, Reach, Visibility};
 pub use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub use view::{FrontNodeView, ProtectionGaps};

@@ -4,6 +4,7 @@
 //!
 //! * `proxies`: the calls to the proxies. `exchange`: the stream to one proxy. `paths`: which paths are needed and work.
 //! * `answer`: answers one request. `limits`: bounds the work that strangers cause. `fetch`: requests an invoice.
+//! * `reachability`: which nodes payers find in their graphs, and which path they therefore try.
 
 mod answer;
 mod error;
@@ -12,6 +13,7 @@ mod fetch;
 mod limits;
 mod paths;
 mod proxies;
+mod reachability;
 #[cfg(test)]
 mod tests;
 
@@ -68,6 +70,8 @@ pub struct OfferMessenger {
     paths: watch::Sender<BTreeMap<NodePubkey, PathStatus>>,
     /// The fetches that wait for a reply, by the path key with which it will arrive.
     awaited_replies: Mutex<BTreeMap<PublicKey, fetch::AwaitedReply>>,
+    /// The lookups in the graph for the nodes whose paths are down.
+    route_checks: Mutex<BTreeMap<NodePubkey, reachability::RouteCheck>>,
     pacer: limits::Pacer,
     barrier: limits::SharedBarrier,
     draining: CancellationToken,
@@ -87,6 +91,7 @@ impl OfferMessenger {
             attachments: Mutex::default(),
             paths: watch::Sender::default(),
             awaited_replies: Mutex::default(),
+            route_checks: Mutex::default(),
             pacer: limits::Pacer::new(),
             barrier: limits::SharedBarrier::default(),
             draining: CancellationToken::new(),
@@ -109,6 +114,7 @@ impl OfferMessenger {
             }
             is_kept
         });
+        self.check_routes();
         let OfferHealth { none, one, several, .. } = self.health();
         for (paths, offers) in [("none", none), ("one", one), ("several", several)] {
             metrics::gauge!("mux_offers_active", "working_paths" => paths).set(f64::from(offers));
@@ -138,10 +144,8 @@ impl OfferMessenger {
 
     /// Counts the active offers by their working paths.
     pub fn health(&self) -> OfferHealth {
-        let (members, paths) = (self.front_nodes(), self.paths.borrow().clone());
-        let is_down =
-            |node: &NodePubkey| !members.contains(node) || paths.get(node).is_some_and(PathStatus::is_down);
-        self.demand.lock().health(is_down)
+        let down = self.down_nodes();
+        self.demand.lock().health(|node| down.contains(node))
     }
 
     /// Makes the proxies give new requests to other replicas.

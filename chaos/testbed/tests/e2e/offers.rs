@@ -40,7 +40,7 @@ async fn an_applications_offer_is_paid_and_survives_a_restore() {
 
     world.step("the proxies become peers of their nodes only for an offer");
     assert_eq!(peer_count(&world).await, 0);
-    let mut shop = Box::pin(Shop::open(world, &["--app", "shop"])).await;
+    let mut shop = Box::pin(Shop::open(world, &["--app", "shop", "--front-node", "bob,alice"])).await;
     wait_until("both proxies and the wallet are peers", || async {
         (peer_count(&shop.world).await >= 3).then_some(())
     })
@@ -61,6 +61,7 @@ async fn an_applications_offer_is_paid_and_survives_a_restore() {
     let enabled = shop.world.json(0, &["offer", "enable", &shop.offer]).await;
     assert_eq!([text(&enabled["id"]), text(&enabled["application"])], [shop.id.as_str(), "shop"]);
     Box::pin(shop.buy()).await;
+    Box::pin(shop.disable_front_node()).await;
     Box::pin(shop.remove_front_nodes()).await;
 }
 

@@ -6,6 +6,7 @@ mod discounts;
 mod faults;
 mod gossip;
 mod paying;
+mod reachability;
 mod receiving;
 mod setup;
 mod terms;

@@ -191,7 +191,10 @@ async fn remove(client: &mut Client, node: &str, force: bool, as_json: bool) -> 
     if let Some(front) =
         listed.iter().find(|front| front.pub_key[..] == key && !front.offer_warning.is_empty())
     {
-        note(&format!("warning: {}", line(&front.offer_warning)));
+        note(&format!(
+            "warning: {}; to keep their paths, add the node again and only disable it",
+            line(&front.offer_warning)
+        ));
     }
     let open = answer.open_invoices;
     Ok(if as_json {

@@ -54,6 +54,8 @@ impl ListedChannel {
 pub(crate) struct ChannelList {
     pub(crate) channels: Arc<[ListedChannel]>,
     pub(crate) height: BlockHeight,
+    /// False for the empty list that stands in while LND lists nothing.
+    pub(crate) is_known: bool,
 }
 
 /// What LND's graph and the proxy add to the channel list.
@@ -75,6 +77,33 @@ impl GraphFacts {
     }
 }
 
+/// Whether strangers find a front node in their graph. Gossip omits a node without an announced channel, and its address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Visibility {
+    /// The node has an announced channel, or is assumed to.
+    #[default]
+    Announced,
+    /// Its public channels are too new to be announced.
+    Pending,
+    /// It has no public channel.
+    Private,
+}
+
+impl Visibility {
+    fn of(list: &ChannelList, facts: &GraphFacts) -> Self {
+        if !list.is_known {
+            Self::default()
+        } else if list.channels.iter().all(|one| one.is_private) {
+            Self::Private
+        } else if list.channels.iter().all(|one| facts.is_hidden(one)) {
+            Self::Pending
+        } else {
+            Self::Announced
+        }
+    }
+}
+
 /// How strangers can pay through a front node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[doc(hidden)]
@@ -92,6 +121,7 @@ pub struct Reach {
     pub entry_max_msat: Option<u64>,
     /// Why the node has no reachable liquidity.
     pub obstacle: Option<&'static str>,
+    pub visibility: Visibility,
 }
 
 impl Reach {
@@ -150,6 +180,7 @@ impl Reach {
                 .map(|policy| policy.max_htlc_msat)
                 .filter(|msat| *msat > 0),
             obstacle: reachable.is_empty().then(|| obstacle(list, facts)),
+            visibility: Visibility::of(list, facts),
         }
     }
 }
@@ -216,6 +247,7 @@ mod tests {
             &ChannelList {
                 channels: channels.iter().filter_map(ListedChannel::from_lnd).collect(),
                 height: 0,
+                is_known: true,
             },
             facts,
         )
@@ -276,6 +308,26 @@ mod tests {
                 "{why}"
             );
         }
+    }
+
+    #[test]
+    fn a_node_is_visible_only_with_an_announced_channel_even_if_that_is_inactive() {
+        let facts = GraphFacts { unannounced: [2].into(), ..Default::default() };
+        let channels = [
+            lnrpc::Channel { private: true, ..channel(1, 10) },
+            channel(2, 10),
+            lnrpc::Channel { active: false, ..channel(3, 0) },
+        ];
+        assert_eq!(
+            [0, 1, 2, 3].map(|count| reach(&channels[..count], &facts).visibility),
+            [Visibility::Private, Visibility::Private, Visibility::Pending, Visibility::Announced]
+        );
+    }
+
+    #[test]
+    fn a_node_that_does_not_list_its_channels_is_not_taken_for_a_private_one() {
+        let found = Reach::of(&ChannelList::default(), &GraphFacts::default());
+        assert_eq!(found.visibility, Visibility::Announced);
     }
 
     #[test]

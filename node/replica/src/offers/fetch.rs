@@ -215,8 +215,7 @@ impl Fetching {
         sent.is_ok()
     }
 
-    /// The reply retraces the request's route, so the payee need not find the front node. In every third round, its
-    /// path starts at the front node instead, in case the route works in only one direction.
+    /// The reply retraces the request's route, so the payee need not find the front node.
     async fn send(&self, node: NodePubkey, path: Arc<MessagePath>, round: u32) -> Result<(), MessagingError> {
         let (messenger, request) = (&self.messenger, self.fetch.contents());
         let query = FindMessageRouteRequest {
@@ -226,10 +225,11 @@ impl Fetching {
         };
         let route = messenger.setup.proxies.route(node, query).await?;
         let awaited = AwaitedReply { destination: Arc::clone(&path), fetch: self.replies_to.clone() };
+        let starts_at_front = messenger.replies_start_at(&node, round);
         let sealing = messenger.compute(move |setup| -> Result<_, MessagingError> {
             let (front, relays) = route.split_first().ok_or(MessagingError::EmptyRoute)?;
             let via: Vec<_> =
-                if round % 3 == 2 { Vec::new() } else { relays.iter().rev().copied().collect() };
+                if starts_at_front { Vec::new() } else { relays.iter().rev().copied().collect() };
             let (back, path_key) = reply_path(&setup.keys, front, &via, &mut rand::rng());
             let sealed = seal(&route, &path, &request, Some(&back), &mut rand::rng());
             Ok((sealed?, path_key))

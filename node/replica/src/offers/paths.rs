@@ -88,6 +88,21 @@ impl Demand {
         self.offers_by_nodes.keys().flatten().copied().collect()
     }
 
+    /// Counts the offers with a working path by the failed node that Core Lightning tries instead. `down` says of each
+    /// failed node whether payers find a route to it, if that is known.
+    pub(super) fn blocked(&self, down: &BTreeMap<NodePubkey, Option<bool>>) -> BTreeMap<NodePubkey, u32> {
+        let mut blocked = BTreeMap::new();
+        for (nodes, offers) in &self.offers_by_nodes {
+            if let Some(tried) = nodes.iter().find(|node| down.get(*node) != Some(&Some(false)))
+                && down.get(tried) == Some(&Some(true))
+                && nodes.iter().any(|node| !down.contains_key(node))
+            {
+                *blocked.entry(*tried).or_insert(0) += offers;
+            }
+        }
+        blocked
+    }
+
     pub(super) fn health(&self, is_down: impl Fn(&NodePubkey) -> bool) -> OfferHealth {
         let mut health = OfferHealth::default();
         for (nodes, offers) in &self.offers_by_nodes {

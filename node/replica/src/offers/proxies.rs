@@ -1,9 +1,10 @@
 //! The calls to the proxies, over the links' connections.
 
 use super::MessagingError;
-use crate::link::Links;
+use crate::link::{Links, Visibility};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use mux_proto::lnrpc::ChannelEdge;
 use mux_proto::mux::proxy::v1::{
     ExchangeRequest, ExchangeResponse, FindMessageRouteRequest, SendMessageRequest,
 };
@@ -39,6 +40,22 @@ pub trait MessageProxies: Send + Sync {
 
     /// Returns the two ends of a channel in the front node's graph, with the lesser key first.
     async fn channel_ends(&self, node: NodePubkey, scid: u64) -> Option<[PublicKey; 2]>;
+
+    /// Returns whether the front node's own channels put it into the payers' graphs.
+    fn visibility(&self, _node: NodePubkey) -> Visibility {
+        Visibility::Announced
+    }
+
+    /// Returns whether an enabled channel leads to a node in the front nodes' graphs. That is assumed if every query
+    /// fails. Returns `None` while no front node is connected.
+    async fn is_routable(&self, _node: NodePubkey) -> Option<bool> {
+        Some(true)
+    }
+}
+
+fn leads_to(edge: &ChannelEdge, node: &str) -> bool {
+    let policy = if edge.node1_pub == node { edge.node2_policy } else { edge.node1_policy };
+    policy.is_some_and(|policy| !policy.disabled)
 }
 
 fn client(links: &Links, node: NodePubkey) -> Result<LndClient, MessagingError> {
@@ -89,5 +106,23 @@ impl MessageProxies for Links {
         let mut ends: [PublicKey; 2] = [edge.node1_pub.parse().ok()?, edge.node2_pub.parse().ok()?];
         ends.sort_by_key(PublicKey::serialize);
         Some(ends)
+    }
+
+    fn visibility(&self, node: NodePubkey) -> Visibility {
+        let view = self.views().into_iter().find(|view| view.node == node);
+        view.and_then(|view| view.reach).unwrap_or_default().visibility
+    }
+
+    async fn is_routable(&self, node: NodePubkey) -> Option<bool> {
+        let clients: Vec<_> = self.views().into_iter().filter_map(|view| view.client).collect();
+        let (key, mut verdict) = (node.to_string(), None);
+        for client in clients {
+            verdict = match client.node_info(&node, true).await {
+                Ok(info) if info.channels.iter().any(|edge| leads_to(edge, &key)) => return Some(true),
+                Err(error) if !error.is_not_found() => verdict.or(Some(true)),
+                Ok(_) | Err(_) => Some(false),
+            };
+        }
+        verdict
     }
 }

@@ -3,6 +3,7 @@
 mod network;
 
 use super::*;
+use crate::link::Visibility;
 use mux_proto::mux::proxy::v1::QueuedMessage;
 use mux_proto::mux::proxy::v1::exchange_response::Kind as FromProxy;
 use mux_raft::blocking::BlockingRunner;
@@ -188,6 +189,50 @@ async fn a_path_is_reported_down_only_after_the_grace_period() {
     replica.proxies.at(1, |proxy| proxy.is_stopped = false);
     replica.run_for(SECOND).await;
     assert_eq!(replica.messenger.health(), healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_first_node_blocks_its_offer_until_it_leaves_the_graph_but_a_disabled_one_does_not() {
+    let replica = Replica::new();
+    replica.add(&[1, 2]);
+    replica.add(&[1]);
+    replica.log.commit(Command::SetFrontNodeDisabled { node: node(1), disabled: true }, None);
+    replica.run_for(2 * LINGER).await;
+    assert!(replica.proxies.at(1, |proxy| proxy.is_attached() && proxy.takes_requests));
+    assert!(replica.messenger.down_nodes().is_empty());
+    replica.log.commit(Command::RemoveFrontNode { node: node(1), force: false }, None);
+    replica.run_for(SECOND).await;
+    assert_eq!(replica.messenger.blocked_offers(), [(node(1), 1)].into());
+    replica.proxies.at(1, |proxy| proxy.has_left_graph = true);
+    replica.run_for(reachability::LOOKUP_INTERVAL + SECOND).await;
+    assert!(replica.messenger.blocked_offers().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_node_blocks_an_offer_only_if_payers_find_no_earlier_one() {
+    for (order, blocked) in [([1, 2], vec![(node(1), 1)]), ([2, 1], vec![])] {
+        let replica = Replica::new();
+        replica.stop_proxy(1);
+        replica.add(&order);
+        replica.run_for(2 * paths::GRACE).await;
+        assert_eq!(Vec::from_iter(replica.messenger.blocked_offers()), blocked);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_loses_its_public_channels_is_no_working_path_and_starts_no_reply_path() {
+    let replica = Replica::new();
+    let offer = replica.add(&[1, 2]);
+    replica.run_for(SECOND).await;
+    assert!(replica.messenger.replies_start_at(&node(1), 2));
+    replica.proxies.at(1, |proxy| proxy.visibility = Visibility::Private);
+    replica.run_for(SECOND).await;
+    let expected = OfferHealth { one: 1, down: [node(1)].into(), ..OfferHealth::default() };
+    assert_eq!(replica.messenger.health(), expected);
+    assert!(replica.messenger.blocked_offers().is_empty(), "payers skip a node that they cannot find");
+    assert!(!replica.messenger.replies_start_at(&node(1), 2));
+    assert!(replica.messenger.working_nodes().contains(&node(1)), "it still sends requests and replies");
+    assert_eq!(replica.fetch(&offer).await.unwrap().amount_msat, Msat(5_000));
 }
 
 #[tokio::test(start_paused = true)]

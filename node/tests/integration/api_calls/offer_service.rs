@@ -12,6 +12,7 @@ use muxd::keys::{ClusterKeys, ClusterSeed, Network};
 use muxd::macaroon::Bakery;
 use muxd_offers::offer::{self, OfferSpec};
 use muxd_offers::request::RequestError;
+use muxd_replica::link::Visibility;
 use muxd_replica::offers::{BlindedIssuer as _, MessageProxies, MessagingError};
 use secp256k1::PublicKey;
 use std::sync::Arc;
@@ -19,7 +20,10 @@ use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
 /// Front nodes without peers. The third has no proxy.
-struct IsolatedNodes;
+struct IsolatedNodes {
+    /// The nodes without a public channel.
+    private: Vec<NodePubkey>,
+}
 
 #[tonic::async_trait]
 impl MessageProxies for IsolatedNodes {
@@ -48,11 +52,19 @@ impl MessageProxies for IsolatedNodes {
     async fn channel_ends(&self, _: NodePubkey, _: u64) -> Option<[PublicKey; 2]> {
         None
     }
+
+    fn visibility(&self, node: NodePubkey) -> Visibility {
+        if self.private.contains(&node) { Visibility::Private } else { Visibility::Announced }
+    }
 }
 
 async fn start() -> (Server, OfferServiceClient<AuthenticatedChannel>) {
+    start_with_private(Vec::new()).await
+}
+
+async fn start_with_private(private: Vec<NodePubkey>) -> (Server, OfferServiceClient<AuthenticatedChannel>) {
     let server = Server::start_with(ServerOptions { front_nodes: 3, ..ServerOptions::default() }).await;
-    server.context.serve_offers(Arc::new(IsolatedNodes));
+    server.context.serve_offers(Arc::new(IsolatedNodes { private }));
     let client = OfferServiceClient::new(server.link().await);
     (server, client)
 }
@@ -126,6 +138,26 @@ async fn creating_an_offer_with_a_quantity_warns_that_some_wallets_cannot_pay_it
 }
 
 #[tokio::test]
+async fn a_node_without_a_public_channel_is_used_only_if_named_or_without_alternative_and_always_reported() {
+    for (private, named, paths, working, warning) in [
+        (vec![1], vec![], 1, vec!["n2"], "n1 is left out: the node has no public channel"),
+        (vec![1], vec!["n1", "n2"], 2, vec!["n2"], "n1: the node has no public channel"),
+        (vec![1], vec!["n1"], 1, vec![], "n1: the node has no public channel"),
+        (vec![1, 2], vec![], 2, vec![], "n2: the node has no public channel"),
+    ] {
+        let (_server, mut client) = start_with_private(private.into_iter().map(front_node).collect()).await;
+        let front_nodes = named.into_iter().map(str::to_owned).collect();
+        let request = CreateOfferRequest { front_nodes, ..Default::default() };
+        let CreateOfferResponse { offer, warnings } =
+            client.create_offer(request).await.unwrap().into_inner();
+        let offer = offer.unwrap();
+        assert_eq!(offer.paths[0].problem.is_empty(), !working.is_empty(), "the best path is first");
+        assert_eq!((offer.paths.len(), working_paths(&offer)), (paths, working));
+        assert!(warnings.iter().any(|one| one.starts_with(warning)), "{warnings:?}");
+    }
+}
+
+#[tokio::test]
 async fn an_idempotency_key_header_and_a_base64_offer_id_are_accepted() {
     let (_server, mut client) = start().await;
     let mut request = tonic::Request::new(CreateOfferRequest::default());
@@ -171,6 +203,32 @@ async fn removing_the_last_node_of_an_offer_needs_force() {
     cluster.remove_front_node(removal(1, false)).await.unwrap();
     assert_refused(cluster.remove_front_node(removal(2, false)).await, Code::FailedPrecondition, &id);
     cluster.remove_front_node(removal(2, true)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_disabled_node_keeps_its_path_and_is_left_out_of_new_offers_and_invoices() {
+    let (server, mut client) = start().await;
+    let request = CreateOfferRequest { front_nodes: vec!["n1".into(), "n2".into()], ..Default::default() };
+    let id = client.create_offer(request).await.unwrap().into_inner().offer.unwrap().id;
+    let (pub_key, mode) = (front_node(1).0.to_vec().into(), FrontNodeMode::Disabled.into());
+    let changed = server.cluster().await.set_front_node_mode(SetFrontNodeModeRequest { pub_key, mode }).await;
+    let node = changed.unwrap().into_inner().front_node.unwrap();
+    let first_path = format!("no other path of {}", hex::encode(&id[..8]));
+    assert!(node.disabled && node.offer_warning.contains(&first_path), "{node:?}");
+    client.create_offer(CreateOfferRequest::default()).await.unwrap();
+    let offers = client.list_offers(ListOffersRequest::default()).await.unwrap().into_inner().offers;
+    assert_eq!(offers.iter().map(working_paths).collect::<Vec<_>>(), [vec!["n2"], vec!["n1", "n2"]]);
+    let payment = OfferPayment {
+        offer: OfferId([1; 32]),
+        quantity: None,
+        payer_key: front_node(9),
+        note: String::new(),
+    };
+    assert_eq!(server.context.issue_blinded(None, Msat(1_000), &payment).unwrap().paths.len(), 2);
+}
+
+fn working_paths(offer: &Offer) -> Vec<&str> {
+    offer.paths.iter().filter(|path| path.problem.is_empty()).map(|path| path.alias.as_str()).collect()
 }
 
 #[tokio::test]

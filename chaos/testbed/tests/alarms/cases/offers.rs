@@ -11,6 +11,7 @@ rows![
     an_offer_through_one_node_raises_offer_single_path,
     a_downgrade_of_an_offers_only_lnd_raises_offer_unreachable,
     a_downgrade_of_one_of_an_offers_lnds_raises_offer_path_fails,
+    removing_the_first_of_an_offers_three_nodes_raises_offer_path_fails,
 ];
 
 /// Returns the offer's id.
@@ -72,4 +73,21 @@ fn a_downgrade_of_one_of_an_offers_lnds_raises_offer_path_fails() -> Case {
             world.assert_status_has(&["its path through bob fails.", "upgrade it to 0.21"]).await
         })
         .remedy(async |world| install(world, BOB, CURRENT).await)
+}
+
+fn removing_the_first_of_an_offers_three_nodes_raises_offer_path_fails() -> Case {
+    Case::new("MuxOfferPathFails")
+        .options(|options| options.lnds = 3)
+        .prepare(async |world| drop(add_offer(world, "alice,bob,carol").await))
+        .cause(async |world| drop(world.cli(0, &["front-node", "remove", "alice"]).await))
+        .check(async |world| {
+            let cause = "no longer a front node";
+            world.assert_status_has(&["Core Lightning payers cannot reach 1 offer", cause]).await;
+        })
+        .remedy(async |world| {
+            let file = world.cluster.dir().join("alice.join");
+            std::fs::write(&file, world.cluster.lnds[ALICE].join_file(false).unwrap().to_toml()).unwrap();
+            world.cli(0, &["front-node", "join", file.to_str().unwrap()]).await;
+            world.cli(0, &["front-node", "disable", "alice"]).await;
+        })
 }

@@ -8,7 +8,7 @@ use mux_testbed::offer_wallet::PreparedRequest;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_offer_stays_payable_during_outages_of_each_replica_a_proxy_and_a_front_node() {
     let world = Box::pin(TestCluster::start(|options| options.lnd_proxies = true)).await;
-    let mut shop = Box::pin(Shop::open(world, &[])).await;
+    let mut shop = Box::pin(Shop::open(world, &["--front-node", "alice,bob"])).await;
     Box::pin(shop.pause_replicas()).await;
     Box::pin(shop.kill_replicas()).await;
     Box::pin(shop.reload_proxy()).await;
@@ -84,11 +84,28 @@ impl Shop {
         self.wait_for_alarms(&[]).await;
     }
 
+    /// Returns whether the overview has the note about a disabled node of an offer, and the alarm about an unused node.
+    async fn reminders(&self) -> (bool, bool) {
+        let overview = call(&self.world, "mux.v1.ConsoleService/GetOverview").await;
+        let has = |list: &str, text: &str| overview[list].to_string().contains(text);
+        (has("notes", "bob is disabled"), has("alarms", "MuxFrontNodeUnused"))
+    }
+
+    pub(super) async fn disable_front_node(&self) {
+        self.world.step("a disabled node is reported as unused only while no active offer names it");
+        self.world.cli(0, &["front-node", "disable", "bob"]).await;
+        for (verb, expected) in [("disable", (false, true)), ("enable", (true, false))] {
+            self.world.cli(0, &["offer", verb, &self.id]).await;
+            wait_until("the reminder fits", || async { (self.reminders().await == expected).then_some(()) })
+                .await;
+        }
+    }
+
     pub(super) async fn remove_front_nodes(&self) {
-        self.world.step("removing a front node names the offer, and its last one is refused");
+        self.world.step("removing the offer's first node raises an alarm, and removing its last is refused");
         let removed = self.world.try_cli(0, &["front-node", "remove", "bob", "--force"]).await;
         assert!(removed.done() && removed.err.contains(&self.id[..8]), "{removed:?}");
-        self.wait_for_alarms(&["MuxOfferSinglePath"]).await;
+        self.wait_for_alarms(&["MuxOfferPathFails", "MuxOfferSinglePath"]).await;
         let refused = self.world.try_cli(0, &["front-node", "remove", "alice"]).await;
         assert!(!refused.done() && refused.err.contains(&self.id[..8]), "{refused:?}");
     }

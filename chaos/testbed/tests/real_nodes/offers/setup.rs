@@ -30,7 +30,7 @@ pub const HINT_FEE_MSAT: u32 = 1_501;
 /// The largest HTLC that the hub forwards to a front node. Payers split a larger payment across both.
 pub const HTLC_MAX_MSAT: u64 = 300_000_000;
 
-const LND_FLAGS: &[&str] = &[
+pub const LND_FLAGS: &[&str] = &[
     "--externalip={address}",
     "--trickledelay=50",
     "--gossip.sub-batch-delay=5ms",
@@ -215,7 +215,7 @@ async fn start_cluster(backend: Backend) -> Box<Payouts> {
 }
 
 /// Starts a proxy with only the permissions that `muxd setup` gives it.
-async fn start_proxy(network: &Network, lnd: &Lnd) -> ProxyProcess {
+pub async fn start_proxy(network: &Network, lnd: &Lnd) -> ProxyProcess {
     let macaroon = network.bake_to("proxy.macaroon", lnd, &[PROXY.methods, OFFERS.methods].concat()).await;
     proxy::start_with(&network.cluster.options().executable, network.dir.0.path(), lnd, &macaroon).await
 }

@@ -8,12 +8,13 @@ use mux_raft::machine::State;
 use mux_raft::machine::disk_space::DiskStage;
 
 /// The alarms under which some payments fail, with that effect.
-const LIMITS: [(&Entry, &str); 5] = [
+const LIMITS: [(&Entry, &str); 6] = [
     (&disks::DISK_RESERVE, "some new invoices are refused for lack of disk space"),
     (&backups::RESTORE_INCOMPLETE, "some invoices from before the restore cannot be paid yet"),
     (&liquidity::RECEIVABLE_LOW, "inbound liquidity is low"),
     (&proxies::CHANNEL_JAMMED, "a channel is jammed"),
     (&offers::OFFER_UNREACHABLE, "an offer is unreachable"),
+    (&offers::OFFER_PATH_FAILS, "some payers cannot reach an offer"),
 ];
 
 pub(super) fn headline(context: &Context, overview: &GetOverviewResponse, findings: &[Finding]) -> Headline {

@@ -1,17 +1,19 @@
 //! Creates an offer, and chooses the front nodes that carry its requests.
 
-use super::{registry, view};
+use super::registry;
+use super::view::{self, NO_PUBLIC_CHANNEL};
 use crate::handlers::add_invoice::KEY_BYTES_MAX;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
 use crate::handlers::hints;
-use mux_proto::mux::v1::{CreateOfferRequest, CreateOfferResponse, Offer, OfferState};
+use mux_proto::mux::v1::{CreateOfferRequest, CreateOfferResponse, Offer, OfferPath, OfferState};
 use mux_raft::machine::model::FrontNode;
 use mux_raft::machine::offers::{OfferCommand, OfferRecord, PATHS_MAX};
 use mux_raft::machine::{State, level};
 use mux_raft::types::{ApplicationId, Msat, NodePubkey};
 use muxd_common::input::identifier::parse_identifier;
 use muxd_offers::offer::{self, OfferSpec};
+use muxd_replica::link::Visibility;
 use tokio::time::Instant;
 use tonic::Request;
 
@@ -62,7 +64,11 @@ pub(super) async fn create(
             "the idempotency key was already used for an offer with different parameters".into(),
         ));
     }
-    Ok(CreateOfferResponse { warnings: warnings(&offer), offer: Some(offer) })
+    let mut warnings = warnings(&offer);
+    if named.is_empty() {
+        warnings.extend(left_out(context, &offer));
+    }
+    Ok(CreateOfferResponse { warnings, offer: Some(offer) })
 }
 
 /// Takes the idempotency key from the metadata if the message has none, because REST clients put it there for invoices.
@@ -144,6 +150,22 @@ fn named_nodes(state: &State, names: &[String]) -> Result<Vec<NodePubkey>, ApiEr
     Ok(nodes)
 }
 
+/// A path through a node without a public channel serves that node's peers, and everybody once it has such a channel.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Audience {
+    Everybody,
+    Peers,
+    Nobody,
+}
+
+fn audience(path: &OfferPath) -> Audience {
+    match path.problem.as_str() {
+        "" => Audience::Everybody,
+        NO_PUBLIC_CHANNEL => Audience::Peers,
+        _ => Audience::Nobody,
+    }
+}
+
 /// Returns the named nodes or else a selection. The best is first, because Core Lightning tries only one.
 async fn choose_nodes(
     context: &Context,
@@ -156,7 +178,8 @@ async fn choose_nodes(
     }
     context.check_offer_paths(nodes.clone(), deadline).await;
     let mut paths: Vec<_> = nodes.into_iter().map(|node| (node, context.offer_path(&node))).collect();
-    if paths.iter().all(|(_, path)| !path.problem.is_empty()) {
+    let best = paths.iter().map(|(_, path)| audience(path)).min().unwrap_or(Audience::Nobody);
+    if best == Audience::Nobody {
         let causes: Vec<_> =
             paths.iter().map(|(_, path)| format!("{}: {}", path.alias, path.problem)).collect();
         let causes = if causes.is_empty() {
@@ -169,10 +192,10 @@ async fn choose_nodes(
         )));
     }
     if !named.is_empty() {
-        paths.sort_by_key(|(_, path)| !path.problem.is_empty());
+        paths.sort_by_key(|(_, path)| audience(path));
         return Ok(paths.into_iter().map(|(node, _)| node).collect());
     }
-    paths.retain(|(_, path)| path.problem.is_empty());
+    paths.retain(|(_, path)| audience(path) == best);
     let facts = context.node_facts();
     Ok(context.read_cluster(|state| {
         let tiers: [Vec<&FrontNode>; 2] = [true, false].map(|is_flawless| {
@@ -215,4 +238,16 @@ fn warnings(offer: &Offer) -> Vec<String> {
         warnings.extend(texts.map(|text| format!("{}: {text}", path.alias)));
     }
     warnings
+}
+
+/// Explains why the selection has omitted the enabled nodes without a public channel.
+fn left_out(context: &Context, offer: &Offer) -> Vec<String> {
+    let mut others: Vec<_> = context.read_cluster(|state| {
+        state.active_front_nodes().map(|front| (front.node, front.alias.clone())).collect()
+    });
+    others.retain(|(node, _)| {
+        offer.paths.iter().all(|path| path.node[..] != node.0)
+            && context.visibility(node) == Visibility::Private
+    });
+    others.iter().map(|(_, alias)| format!("{alias} is left out: {NO_PUBLIC_CHANNEL}")).collect()
 }

@@ -11,6 +11,8 @@ const NAMED_MAX: usize = 10;
 #[derive(Default)]
 pub(in crate::handlers) struct Dependents {
     all: Vec<OfferId>,
+    /// The offers whose first path is through the node.
+    first: Vec<OfferId>,
     /// The offers that have no other front node left.
     stranded: Vec<OfferId>,
 }
@@ -22,6 +24,9 @@ impl Dependents {
             state.offers().filter(|offer| offer.is_active(state.date_ms())).map(|offer| &offer.record);
         for offer in active.filter(|offer| scope.includes(offer.owner) && offer.front_nodes.contains(node)) {
             found.all.push(offer.id);
+            if offer.front_nodes.first() == Some(node) {
+                found.first.push(offer.id);
+            }
             if offer.front_nodes.iter().all(|other| other == node || state.front_node(other).is_none()) {
                 found.stranded.push(offer.id);
             }
@@ -34,11 +39,17 @@ impl Dependents {
         if self.all.is_empty() {
             return String::new();
         }
-        let last = match self.stranded.as_slice() {
-            [] => String::new(),
-            stranded => format!("; it is the last front node of {}", names(stranded)),
-        };
-        format!("some wallets cannot pay these offers without this front node: {}{last}", names(&self.all))
+        let mut text =
+            format!("some wallets cannot pay these offers without this front node: {}", names(&self.all));
+        for (role, offers) in [
+            ("Core Lightning tries no other path of", &self.first),
+            ("it is the last front node of", &self.stranded),
+        ] {
+            if !offers.is_empty() {
+                text = format!("{text}; {role} {}", names(offers));
+            }
+        }
+        text
     }
 
     pub(in crate::handlers) fn check_removal(&self) -> Result<(), ApiError> {
@@ -46,8 +57,8 @@ impl Dependents {
             return Ok(());
         }
         Err(ApiError::Precondition(format!(
-            "this is the last front node of these active offers, which nobody could pay without it: {}; replace them \
-             and run `muxcli offer disable` for each, or use --force",
+            "this is the last front node of these active offers, which nobody could pay without it: {}; only disable \
+             the node, or replace them and run `muxcli offer disable` for each, or use --force",
             names(&self.stranded)
         )))
     }

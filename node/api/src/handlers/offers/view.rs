@@ -7,6 +7,7 @@ use mux_proto::mux::v1::{Offer, OfferPath, OfferState};
 use mux_raft::machine::State;
 use mux_raft::machine::offers::StoredOffer;
 use mux_raft::types::NodePubkey;
+use muxd_replica::link::Visibility;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,7 +18,19 @@ const CHECK_WAIT_MAX: Duration = Duration::from_secs(15);
 /// The same wait for a call that only shows the result.
 const SHOW_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// The problem of a path that has no other.
+pub(super) const NO_PUBLIC_CHANNEL: &str =
+    "the node has no public channel, so payers other than its peers cannot find it: open one";
+
+const NOT_ANNOUNCED: &str = "its public channels are not announced yet, so payers other than its peers cannot find it until they have six confirmations";
+
+const REMOVED: &str = "the node is no longer a front node: add it again (a disabled node carries requests too), or replace the offer";
+
 impl Context {
+    pub(super) fn visibility(&self, node: &NodePubkey) -> Visibility {
+        self.offers.get().map(|messenger| messenger.visibility(node)).unwrap_or_default()
+    }
+
     /// Waits for the status of these paths, but leaves a quarter of the time until `deadline`.
     pub(super) async fn check_offer_paths(&self, mut nodes: Vec<NodePubkey>, deadline: Instant) {
         let Some(messenger) = self.offers.get() else { return };
@@ -35,15 +48,19 @@ impl Context {
             )
         });
         let (problem, warnings) = match self.offers.get().and_then(|messenger| messenger.path(node)) {
-            _ if !is_member => {
-                ("the node is no longer a front node: add it again, or replace the offer".into(), Vec::new())
-            }
+            _ if !is_member => (REMOVED.into(), Vec::new()),
             Some(status) => (status.problem, status.warnings),
             None => ("the path is not in use, so it has not been tested".into(), Vec::new()),
         };
         let mut path = OfferPath { node: bytes(&node.0), alias, problem, warnings };
         let facts = self.node_facts();
         self.read_cluster(|state| report_refusal(state, &facts, node, &mut path));
+        match self.visibility(node) {
+            Visibility::Announced => {}
+            Visibility::Pending => path.warnings.push(NOT_ANNOUNCED.into()),
+            Visibility::Private if path.problem.is_empty() => path.problem = NO_PUBLIC_CHANNEL.into(),
+            Visibility::Private => path.warnings.push(NO_PUBLIC_CHANNEL.into()),
+        }
         path
     }
 }

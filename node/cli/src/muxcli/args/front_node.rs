@@ -41,6 +41,8 @@ pub enum FrontNodeCommand {
         node: String,
     },
     /// Remove a front node and close its link permanently.
+    ///
+    /// Its offers lose their path through it. To keep those paths, only `disable` it.
     Remove {
         /// Alias or public key of the front node.
         node: String,

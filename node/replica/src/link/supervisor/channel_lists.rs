@@ -8,7 +8,7 @@ impl Supervisor {
     pub(super) fn publish_channels(&mut self, channels: Arc<[ListedChannel]>) {
         self.slots.listed(channels.iter().map(|listed| (listed.channel.id, listed.channel.slots)));
         let height = self.parts.status.read().tip.map_or(0, |tip| tip.height);
-        self.parts.connection.listed(ChannelList { channels, height });
+        self.parts.connection.listed(ChannelList { channels, height, is_known: true });
     }
 
     /// Only the holder of the stream reports, so that replicas with lists of different ages do not alternate.

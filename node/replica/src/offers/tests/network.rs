@@ -1,5 +1,6 @@
 //! Front nodes with proxies that relay real onion messages in memory. Node `n` has the private key `[n; 32]`.
 
+use crate::link::Visibility;
 use crate::offers::{MessageProxies, MessagingError};
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
@@ -31,6 +32,9 @@ fn number_of(key: NodePubkey) -> Option<u8> {
 pub(super) struct Proxy {
     pub(super) is_stopped: bool,
     pub(super) loses_requests: bool,
+    pub(super) visibility: Visibility,
+    /// Whether the graph shows no enabled channel to the node.
+    pub(super) has_left_graph: bool,
     /// Whether replies have a route only with `may_connect`.
     pub(super) must_connect: bool,
     pub(super) fails_to_send: bool,
@@ -134,5 +138,13 @@ impl MessageProxies for Proxies {
 
     async fn channel_ends(&self, node: NodePubkey, _: u64) -> Option<[PublicKey; 2]> {
         (number_of(node) == Some(2)).then(|| [1, 2].map(|number| secret(number).public_key(SECP256K1)))
+    }
+
+    fn visibility(&self, node: NodePubkey) -> Visibility {
+        self.at(number_of(node).unwrap(), |proxy| proxy.visibility)
+    }
+
+    async fn is_routable(&self, node: NodePubkey) -> Option<bool> {
+        Some(!self.at(number_of(node).unwrap(), |proxy| proxy.has_left_graph))
     }
 }

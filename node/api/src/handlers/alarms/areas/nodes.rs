@@ -139,6 +139,7 @@ fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
         let summary = "The cluster cannot create invoices, because no front node is registered and enabled.";
         found.push(NO_STREAM.raise(summary.into()).remedy("Add or enable one with `muxcli front-node`."));
     }
+    let named = context.offers.get().map(|messenger| messenger.named_nodes()).unwrap_or_default();
     for node in &facts.overview.front_nodes {
         // Every election interrupts the sessions, without a change of the links.
         let (has_session, is_interrupted) = context.read_cluster(|state| {
@@ -147,6 +148,10 @@ fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
             (has_fresh_session(state, &node.pub_key), is_interrupted)
         });
         let finding = of_stream(node, &links_to(facts.reports, &node.pub_key), has_session, is_interrupted);
+        // A disabled node that runs still has a use while an active offer names it.
+        let serves_offers =
+            node.disabled && node.link_owner != 0 && named.iter().any(|one| node.pub_key[..] == one.0);
+        let finding = finding.filter(|finding| !(serves_offers && finding.is(&FRONT_NODE_UNUSED)));
         found.extend(finding.map(|finding| finding.about(Label::Node, &node.alias)));
     }
     found

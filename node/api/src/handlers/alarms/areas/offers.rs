@@ -5,6 +5,7 @@ use super::*;
 use crate::handlers::view::bytes;
 use bytes::Bytes;
 use mux_proto::mux::v1::OfferPath;
+use mux_raft::machine::model::FrontNodeMode;
 
 const FOLLOW_ADVICE: &str =
     "Follow the advice in the detail line. `muxcli offer list` shows the affected offers.";
@@ -41,17 +42,21 @@ pub(in crate::handlers::alarms) fn own_counts(context: &Context) -> Option<(u32,
 /// Returns the nodes of active offers whose paths are down for this replica.
 pub(in crate::handlers::alarms) fn own_failing_paths(context: &Context) -> Vec<Bytes> {
     let Some(messenger) = context.offers.get() else { return Vec::new() };
-    let nodes = messenger.named_nodes();
-    let failing = nodes.iter().filter(|node| messenger.path(node).is_some_and(|path| path.is_down()));
-    failing.map(|node| bytes(&node.0)).collect()
+    messenger.down_nodes().iter().map(|node| bytes(&node.0)).collect()
 }
 
-/// Returns what keeps some payers from using the paths of the active offers.
+/// Returns what keeps some payers from using the paths of the active offers, and which of their nodes are disabled.
 pub(in crate::handlers) fn notes(context: &Context) -> Vec<String> {
     let mut notes = Vec::new();
     for node in context.offers.get().map(|messenger| messenger.named_nodes()).unwrap_or_default() {
         let OfferPath { alias, warnings, .. } = context.offer_path(&node);
         notes.extend(warnings.iter().map(|why| format!("BOLT 12 offers through {alias}: {why}")));
+        if context.read_cluster(|state| state.front_node_mode(&node)) == FrontNodeMode::Disabled {
+            notes.push(format!(
+                "{alias} is disabled, so it only carries the requests for BOLT 12 offers. To receive through it again, run \
+                 `muxcli front-node enable`."
+            ));
+        }
     }
     notes
 }
@@ -74,9 +79,12 @@ fn of_cluster(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     of_paths(views.min().unwrap_or((own.none, own.one)), &down, is_expected)
 }
 
+fn offers(count: u32) -> String {
+    if count == 1 { "1 offer".to_owned() } else { format!("{count} offers") }
+}
+
 /// An unreachable offer is a fault even during maintenance.
 fn of_paths((none, one): (u32, u32), down: &[OfferPath], is_expected: bool) -> Vec<Finding> {
-    let offers = |count: u32| if count == 1 { "1 offer".to_owned() } else { format!("{count} offers") };
     let mut found = Vec::new();
     if none > 0 {
         found.push(
@@ -95,30 +103,33 @@ fn of_paths((none, one): (u32, u32), down: &[OfferPath], is_expected: bool) -> V
     found.into_iter().map(|finding| finding.detail(&causes.join("; ")).remedy(remedy)).collect()
 }
 
-/// Checks the nodes that an active offer names. One without a link has its own alarm.
+/// Checks the nodes that an active offer names. One that was removed or has no link counts only if payers still try it first.
 fn of_nodes(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     let Some(messenger) = context.offers.get().filter(|_| facts.overview.quorum) else { return Vec::new() };
-    let mut found = Vec::new();
+    let (down, blocked, mut found) = (messenger.down_nodes(), messenger.blocked_offers(), Vec::new());
     for node in messenger.named_nodes() {
-        let (Some(own), path) = (messenger.path(&node), context.offer_path(&node)) else { continue };
+        let path = context.offer_path(&node);
+        let front = facts.overview.front_nodes.iter().find(|front| front.pub_key == path.node);
         let mut views = facts.reports.values().filter(|one| one.offers_without_path.is_some());
-        let is_down = own.is_down() && views.all(|one| one.failing_offer_paths.contains(&path.node));
-        // The messages pass, but the payments would not.
-        let is_useless = own.problem.is_empty() && !path.problem.is_empty();
-        let has_link = facts
-            .overview
-            .front_nodes
-            .iter()
-            .any(|front| front.pub_key == path.node && front.link_owner != 0);
-        if has_link && (is_down || is_useless) {
-            let summary = format!(
-                "Some payers get no invoice for an offer, because its path through {} fails.",
-                path.alias
-            );
-            let finding =
-                OFFER_PATH_FAILS.raise(summary).about(Label::Node, &path.alias).detail(&path.problem);
-            found.push(finding.expected(is_excused(facts, &path.node)));
-        }
+        let is_down = front.is_none()
+            || (down.contains(&node) && views.all(|one| one.failing_offer_paths.contains(&path.node)));
+        // The messages pass, but payers cannot find the node, or their payments would not pass.
+        let is_useless =
+            messenger.path(&node).is_some_and(|own| own.problem.is_empty()) && !path.problem.is_empty();
+        let has_link = front.is_some_and(|front| front.link_owner != 0);
+        let (alias, blocked) = (&path.alias, blocked.get(&node).filter(|_| is_down));
+        let summary = match blocked {
+            Some(count) => format!(
+                "Core Lightning payers cannot reach {}, because they try only the path through {alias}, which fails.",
+                offers(*count)
+            ),
+            None if has_link && (is_down || is_useless) => {
+                format!("Some payers get no invoice for an offer, because its path through {alias} fails.")
+            }
+            None => continue,
+        };
+        let finding = OFFER_PATH_FAILS.raise(summary).about(Label::Node, alias).detail(&path.problem);
+        found.push(finding.critical(blocked.is_some()).expected(is_excused(facts, &path.node)));
     }
     found
 }
