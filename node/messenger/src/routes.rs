@@ -1,7 +1,7 @@
 //! Finds the nodes that relay an onion message from the front node to the start of a blinded path.
 //!
-//! By default, LND silently drops the messages of a peer without a channel, so such a connection is the last resort.
-//! Strangers choose the destinations of replies, so every call to the front node is cached or rate limited.
+//! By default, LND silently drops the messages of a peer without a channel, so such a connection to a relay is the last
+//! resort. Strangers choose the destinations of replies, so every call to the front node is cached or rate limited.
 //!
 //! * `graph` is what the finder needs from a front node, and `lnd` implements it.
 //! * `search` looks for relays. `connections` connects to a node that has none.
@@ -94,7 +94,7 @@ impl RouteFinder {
             Status::invalid_argument("first_node must be a public key, or a direction and an scid")
         })?;
         let limits = if request.is_for_client { &self.clients } else { &self.strangers };
-        let route = timeout(FIND_TIMEOUT, Box::pin(self.route(first, request.may_connect, limits))).await;
+        let route = timeout(FIND_TIMEOUT, Box::pin(self.route(first, &request, limits))).await;
         let route = route.map_err(|_| Status::unavailable("the front node found no route in time"))??;
         Ok(FindMessageRouteResponse { nodes: route.iter().map(|node| node.0.to_vec().into()).collect() })
     }
@@ -112,7 +112,7 @@ impl RouteFinder {
     async fn route(
         &self,
         first: FirstNode,
-        may_connect: bool,
+        request: &FindMessageRouteRequest,
         limits: &Limits,
     ) -> Result<Vec<NodePubkey>, Status> {
         let (asked, _permit) = (Instant::now(), limits.admit()?);
@@ -128,16 +128,19 @@ impl RouteFinder {
         if target == front {
             return Ok(vec![front]);
         }
+        if request.is_recipient && self.is_peer(target, asked).await {
+            return Ok(vec![front, target]);
+        }
         let over_channels = self.channel_route(front, target, asked, limits).await;
         if let Ok(Some(route)) = over_channels {
             return Ok([vec![front], route].concat());
         }
         // A replica sets `may_connect` only after it has asked all front nodes for a route over channels.
-        if may_connect && self.is_peer(target, asked).await {
+        if request.may_connect && self.is_peer(target, asked).await {
             return Ok(vec![front, target]);
         }
         over_channels?;
-        if !may_connect {
+        if !request.may_connect {
             return Err(Status::not_found(format!("found no nodes that relay onion messages to {target}")));
         }
         self.connect(target, limits).await.map(|()| vec![front, target])

@@ -110,6 +110,7 @@ fn to(node: u8) -> FindMessageRouteRequest {
         first_node: key(node).0.to_vec().into(),
         may_connect: true,
         is_for_client: false,
+        is_recipient: false,
     }
 }
 
@@ -173,6 +174,16 @@ async fn a_connection_without_a_channel_is_used_only_as_the_last_resort() {
     sleep(NO_ROUTE_AGE_MAX).await;
     assert_eq!(find(&finder, to(8)).await, Ok(vec![FRONT, 3, 8]));
     assert_eq!(graph.count("connect"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recipient_that_connects_without_a_channel_is_reached_directly() {
+    let (finder, graph) = start(&[[9, 2]]);
+    let request = FindMessageRouteRequest { may_connect: false, is_recipient: true, ..to(9) };
+    assert_eq!(find(&finder, request.clone()).await, Ok(vec![FRONT, 2, 9]));
+    sleep(Duration::from_millis(1)).await;
+    graph.0.lock().peers.push(9);
+    assert_eq!(find(&finder, request).await, Ok(vec![FRONT, 9]));
 }
 
 #[tokio::test(start_paused = true)]

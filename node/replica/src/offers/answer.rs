@@ -166,6 +166,7 @@ impl OfferMessenger {
             first_node: path.first_node.encode().into(),
             may_connect,
             is_for_client: false,
+            is_recipient: path.hops.len() == 1,
         };
         let route = self.setup.proxies.route(node, query).await?;
         let sealed = self.paced(move |_| seal(&route, &path, &reply, None, &mut rand::rng())).await?;

@@ -222,6 +222,7 @@ impl Fetching {
             first_node: path.first_node.encode().into(),
             may_connect: round > 0,
             is_for_client: true,
+            is_recipient: path.hops.len() == 1,
         };
         let route = messenger.setup.proxies.route(node, query).await?;
         let awaited = AwaitedReply { destination: Arc::clone(&path), fetch: self.replies_to.clone() };

@@ -259,7 +259,7 @@ async fn a_reply_counts_as_sent_only_if_a_node_passes_it_on_over_a_channel() {
     let replica = Replica::new();
     replica.add(&[1]);
     replica.run_for(SECOND).await;
-    let front = PublicKey::from_slice(&node(1).0).unwrap();
+    let front = secp256k1::PublicKey::from_slice(&node(1).0).unwrap();
     let (path, _) = muxd_offers::transport::request_path(&replica.messenger.setup.keys, &front);
     let reply = muxd_offers::message::Contents::InvoiceError(Vec::new());
     for (must_connect, fails_to_send, expected) in [
@@ -272,6 +272,20 @@ async fn a_reply_counts_as_sent_only_if_a_node_passes_it_on_over_a_channel() {
             .at(1, |proxy| (proxy.must_connect, proxy.fails_to_send) = (must_connect, fails_to_send));
         assert_eq!(replica.messenger.deliver(node(1), path.clone(), reply.clone()).await, expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_to_a_connected_payer_is_sent_at_the_first_attempt() {
+    let replica = Replica::new();
+    replica.add(&[1]);
+    replica.run_for(SECOND).await;
+    replica.proxies.at(1, |proxy| proxy.must_connect = true);
+    let payer = secp256k1::PublicKey::from_slice(&node(9).0).unwrap();
+    let (mut path, _) = muxd_offers::transport::request_path(&replica.messenger.setup.keys, &payer);
+    path.hops.truncate(1);
+    let reply = muxd_offers::message::Contents::InvoiceError(Vec::new());
+    assert_eq!(replica.messenger.deliver(node(1), path, reply).await, Ok(()));
+    assert_eq!(replica.proxies.at(1, |proxy| proxy.reply_routes.clone()), [false]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ pub(super) struct Proxy {
     pub(super) visibility: Visibility,
     /// Whether the graph shows no enabled channel to the node.
     pub(super) has_left_graph: bool,
-    /// Whether replies have a route only with `may_connect`.
+    /// Whether replies have a route to a relay only with `may_connect`.
     pub(super) must_connect: bool,
     pub(super) fails_to_send: bool,
     pub(super) takes_requests: bool,
@@ -109,7 +109,7 @@ impl MessageProxies for Proxies {
     ) -> Result<Vec<PublicKey>, MessagingError> {
         let number = number_of(node).unwrap();
         if !request.is_for_client {
-            if !request.may_connect && self.at(number, |proxy| proxy.must_connect) {
+            if !request.may_connect && !request.is_recipient && self.at(number, |proxy| proxy.must_connect) {
                 return Err(MessagingError::EmptyRoute);
             }
             self.at(number, |proxy| proxy.reply_routes.push(request.may_connect));
