@@ -1,4 +1,4 @@
-//! Exchanges onion messages with LND as its peer. The transport key only receives, and `senders` send.
+//! Exchanges onion messages with LND as its peer. The transport key receives, and `senders` send.
 
 mod senders;
 #[cfg(test)]
@@ -101,7 +101,7 @@ impl MessageConnection for LndConnection {
     }
 
     async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem> {
-        self.senders.send(&message).await
+        self.senders.send(&message, &self.peer).await
     }
 
     async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem> {

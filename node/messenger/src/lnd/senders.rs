@@ -88,12 +88,16 @@ impl Senders {
         Self { node_id, address, transport_id, receipts, senders, idle, turns }
     }
 
-    /// Returns once LND has finished with the message.
-    pub(super) async fn send(&self, message: &OnionMessage) -> Result<(), NodeProblem> {
+    /// Returns once LND has finished with the message. If no sender can connect, `transport` sends it, but the call
+    /// fails, because LND returns no receipt to the peer that sent it.
+    pub(super) async fn send(&self, message: &OnionMessage, transport: &Peer) -> Result<(), NodeProblem> {
         let problem = |error: PeerError| explain(&error, &self.address);
         let Ok(taken) = timeout(SENDER_TIMEOUT, Box::pin(self.take())).await else {
             return Err(NodeProblem(NOT_FORWARDED.to_owned()));
         };
+        if taken.is_err() {
+            drop(transport.send(self.node_id, message));
+        }
         let (_permit, mut sender) = taken.map_err(problem)?;
         let (receipt, path_key) = probe(&self.node_id, &self.transport_id, &mut rand::rng());
         let mut arrived = self.receipts.register(path_key);

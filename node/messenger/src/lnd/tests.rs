@@ -62,7 +62,8 @@ impl FakeLnd {
             }
         });
         let (inbox, at_proxy) = mpsc::channel(1);
-        let connection = node.connect(secret(TRANSPORT), inbox).await.unwrap().into();
+        let connection: Arc<dyn MessageConnection> =
+            node.connect(secret(TRANSPORT), inbox).await.unwrap().into();
         Self { peer, accepting, received, at_proxy, connection }
     }
 
@@ -159,6 +160,15 @@ async fn messages_share_the_connected_sender_while_the_node_refuses_new_connecti
     lnd.accepting.abort();
     assert!((&mut lnd.accepting).await.is_err());
     assert_eq!(join_all((0..5).map(|_| lnd.send())).await, vec![Ok(()); 5]);
+}
+
+#[tokio::test]
+async fn without_any_sender_the_transport_key_sends_a_message_and_the_refusal_is_reported() {
+    let mut lnd = FakeLnd::start().await;
+    lnd.accepting.abort();
+    assert!((&mut lnd.accepting).await.is_err());
+    assert!(lnd.send().await.unwrap_err().0.contains("cannot connect"));
+    assert_eq!(lnd.received.recv().await.unwrap().0, public(TRANSPORT));
 }
 
 #[tokio::test]
