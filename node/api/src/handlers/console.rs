@@ -35,7 +35,7 @@ use mux_proto::mux::v1::console_service_server::ConsoleService;
 use mux_proto::mux::v1::*;
 use mux_raft::types::PaymentHash;
 use muxd_common::input::identifier::parse_identifier;
-use muxd_common::input::payment_request::parse_foreign_invoice;
+use muxd_common::input::payment_request::{parse_foreign_invoice, without_prefix};
 use muxd_console::token::Purpose;
 use muxd_replica::audit;
 use qrcode::{Color, EcLevel, QrCode};
@@ -146,7 +146,7 @@ fn within_limit(field: &str, text: String) -> Result<String, ApiError> {
 
 fn qr_rows(payment_request: &str) -> anyhow::Result<Vec<String>> {
     // Upper case uses the denser alphanumeric mode.
-    let text = format!("lightning:{payment_request}").to_ascii_uppercase();
+    let text = format!("lightning:{}", without_prefix(payment_request)).to_ascii_uppercase();
     let code = QrCode::with_error_correction_level(text, EcLevel::L)
         .context("payment_request does not fit into a QR code")?;
     let row = |modules: &[Color]| modules.iter().map(|module| module.select('1', '0')).collect();
@@ -161,5 +161,15 @@ fn hash_in(text: &str) -> anyhow::Result<Vec<u8>> {
             Err(anyhow!("expected a payment hash or a payment request: {error}"))
         }
         (_, Err(error)) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_qr_code_of_a_payment_request_with_a_prefix_has_the_prefix_once() {
+        assert_eq!(qr_rows("Lightning:lnbc1").unwrap(), qr_rows("lnbc1").unwrap());
     }
 }

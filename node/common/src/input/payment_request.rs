@@ -111,6 +111,16 @@ pub fn bolt12_error(text: &str) -> Option<PaymentRequestError> {
     Some(PaymentRequestError::Other { what, remedy })
 }
 
+/// Strips surrounding whitespace, and a `lightning:` prefix in any letter case.
+#[must_use]
+pub fn without_prefix(text: &str) -> &str {
+    let text = text.trim();
+    match text.split_once(':') {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("lightning") => rest.trim_start_matches('/'),
+        _ => text,
+    }
+}
+
 /// Strips whitespace, surrounding punctuation and a URI wrapper.
 fn bare(text: &str) -> String {
     let around = |c: char| matches!(c, '"' | '\'' | '`' | '<' | '>' | '(' | ')' | '.' | ',' | ';');

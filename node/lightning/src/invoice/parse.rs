@@ -6,6 +6,7 @@ use lightning_invoice::{
 };
 use mux_machine::machine::model::InvoiceTerms;
 use mux_machine::types::{ApplicationId, PaymentHash, PaymentSecret};
+use muxd_common::input::payment_request::without_prefix;
 
 /// A decoded invoice that this cluster issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,12 +61,7 @@ pub fn have_same_conditions(one: &str, other: &str) -> bool {
 }
 
 fn read(text: &str) -> Result<Bolt11Invoice, ParseOrSemanticError> {
-    let text = text.trim();
-    let text = match text.split_at_checked("lightning:".len()) {
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("lightning:") => rest,
-        _ => text,
-    };
-    text.parse()
+    without_prefix(text).parse()
 }
 
 /// Parses an invoice that this cluster issued. Accepts upper case and a `lightning:` prefix.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lightning_invoice::RawBolt11Invoice;
 use mux_proto::lndapi::lnrpc;
 use muxd_common::input::foreign_invoice::{ForeignInvoice, ForeignInvoiceError};
-use muxd_common::input::payment_request::bolt12_error;
+use muxd_common::input::payment_request::{bolt12_error, without_prefix};
 use muxd_lightning::invoice::{fallback_text, network_of};
 use muxd_lightning::keys::Network;
 use std::collections::HashMap;
@@ -47,8 +47,7 @@ const FEATURES: &[(u32, &str)] = &[
 
 /// Parses an invoice from any node of this network.
 pub(super) fn parse(network: Network, text: &str) -> Result<ForeignInvoice, LndError> {
-    let text = text.trim();
-    let text = text.strip_prefix("lightning:").unwrap_or(text);
+    let text = without_prefix(text);
     let invoice: ForeignInvoice = text.parse().map_err(|error: ForeignInvoiceError| {
         let known = bolt12_error(text).map(|error| error.to_string()).or_else(|| bech32::error_text(text));
         LndError::Refused(known.unwrap_or_else(|| error.to_string()))
@@ -154,6 +153,18 @@ mod tests {
         features.sort_by_key(|(bit, _)| *bit);
         let names: Vec<_> = features.iter().map(|(bit, feature)| (*bit, feature.name.as_str())).collect();
         assert_eq!(names, [(8, "tlv-onion"), (14, "payment-addr")]);
+    }
+
+    #[test]
+    fn an_invoice_with_a_lightning_prefix_in_any_letter_case_is_decoded() {
+        let expected = decode(Network::Mainnet, DONATION).unwrap();
+        for text in [
+            format!("LIGHTNING:{}", DONATION.to_uppercase()),
+            format!(" Lightning:{DONATION}\n"),
+            format!("lightning://{DONATION}"),
+        ] {
+            assert_eq!(decode(Network::Mainnet, &text).unwrap(), expected, "{text}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
+use muxd_common::input::payment_request::without_prefix;
 use muxd_front_node::TAG_RECORD;
 use muxd_replica::sending::{Destination, Order};
 use prost::Message as _;
@@ -74,8 +75,7 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
             "the cluster uses the first-hop custom record {TAG_RECORD}: choose another type"
         ));
     }
-    let text = request.payment_request.trim();
-    let payment_request = text.strip_prefix("lightning:").unwrap_or(text).to_owned();
+    let payment_request = without_prefix(&request.payment_request).to_owned();
     let mut outgoing_chan_ids = request.outgoing_chan_ids;
     outgoing_chan_ids.extend(Some(request.outgoing_chan_id).filter(|id| *id != 0));
     let options = SendPaymentRequest {
