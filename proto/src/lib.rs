@@ -94,6 +94,10 @@ pub mod lndapi {
     pub mod routerrpc {
         include!("generated/lndapi/routerrpc.rs");
     }
+    /// The verification of signatures.
+    pub mod signrpc {
+        include!("generated/lndapi/signrpc.rs");
+    }
     /// The version of LND that replicas report.
     pub mod verrpc {
         include!("generated/lndapi/verrpc.rs");

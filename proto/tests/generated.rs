@@ -63,6 +63,7 @@ const SERVED: &[&str] = &[
     "lndapi/payments.proto",
     "lndapi/router.proto",
     "lndapi/walletkit.proto",
+    "lndapi/signer.proto",
 ];
 
 /// The methods of the released trait for `lnrpc.Lightning`. Another one would break its implementations.

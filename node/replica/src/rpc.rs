@@ -18,6 +18,7 @@ const OFFCHAIN: &[RequiredPermission] = &[("offchain", "read")];
 const PEERS: &[RequiredPermission] = &[("peers", "read")];
 const SIGN_MESSAGES: &[RequiredPermission] = &[("message", "write")];
 const VERIFY_MESSAGES: &[RequiredPermission] = &[("message", "read")];
+const READ_SIGNER: &[RequiredPermission] = &[("signer", "read")];
 const OVERVIEW: &[RequiredPermission] = &[("info", "read"), ("offchain", "read")];
 const BOOKS: &[RequiredPermission] = &[("invoices", "read"), ("offchain", "read")];
 const READ_MACAROONS: &[RequiredPermission] = &[("macaroon", "read")];
@@ -55,6 +56,12 @@ pub const RPCS: &[Rpc] = &[
     scoped("/lnrpc.Lightning/ClosedChannels", OFFCHAIN).get("/v1/channels/closed").without_quorum(),
     scoped("/lnrpc.Lightning/SubscribeChannelEvents", OFFCHAIN).get("/v1/channels/subscribe").long_lived(),
     scoped("/lnrpc.Lightning/ListPeers", PEERS).get("/v1/peers").without_quorum(),
+    scoped("/lnrpc.Lightning/SubscribePeerEvents", PEERS).get("/v1/peers/subscribe").long_lived(),
+    scoped("/lnrpc.Lightning/SubscribeChannelBackups", OFFCHAIN)
+        .get("/v1/channels/backup/subscribe")
+        .long_lived(),
+    scoped("/lnrpc.Lightning/SubscribeTransactions", ONCHAIN).get("/v1/transactions/subscribe").long_lived(),
+    scoped("/lnrpc.Lightning/QueryRoutes", INFO).get("/v1/graph/routes/{pub_key}/{amt}").without_quorum(),
     scoped("/lnrpc.Lightning/FeeReport", OFFCHAIN).get("/v1/fees").without_quorum(),
     scoped("/lnrpc.Lightning/EstimateFee", ONCHAIN).get("/v1/transactions/fee").without_quorum(),
     scoped("/lnrpc.Lightning/GetNodeInfo", INFO).get("/v1/graph/node/{pub_key}").without_quorum(),
@@ -67,6 +74,7 @@ pub const RPCS: &[Rpc] = &[
         .post("/v2/chainnotifier/register/blocks")
         .long_lived(),
     scoped("/walletrpc.WalletKit/ListSweeps", ONCHAIN).get("/v2/wallet/sweeps").without_quorum(),
+    scoped("/signrpc.Signer/VerifyMessage", READ_SIGNER).post("/v2/signer/verifymessage").without_quorum(),
     scoped("/verrpc.Versioner/GetVersion", INFO).get("/v2/versioner/version").without_quorum(),
     scoped("/invoicesrpc.Invoices/SubscribeSingleInvoice", READ_INVOICES)
         .get("/v2/invoices/subscribe/{r_hash}")

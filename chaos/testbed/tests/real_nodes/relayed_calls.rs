@@ -2,7 +2,7 @@
 
 use super::{Backend, Network, PERMISSIONS, TIMEOUT, rpc};
 use mux_proto::lndapi::chainrpc::BlockEpoch;
-use mux_proto::lndapi::lnrpc::{self as api, channel_event_update::UpdateType};
+use mux_proto::lndapi::lnrpc::{self as api, channel_event_update::UpdateType, peer_event::EventType};
 use mux_testbed::cluster::until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
@@ -41,6 +41,8 @@ async fn applications_see_the_front_nodes_channels_peers_fees_and_blocks(backend
     until("the call is permitted", 2 * TIMEOUT, || async { replica.call::<_, ()>(PENDING, ()).await.ok() })
         .await
         .unwrap();
+
+    let mut peer_events = replica.subscribe::<api::PeerEvent>("/lnrpc.Lightning/SubscribePeerEvents", ());
 
     network.step("the REST routes combine the front nodes' responses");
     let (chan_id, payer) = (network.channel_to(1).await, &network.payers[0].pubkey);
@@ -84,6 +86,9 @@ async fn applications_see_the_front_nodes_channels_peers_fees_and_blocks(backend
         );
     }
 
+    network.step("a peer that connects and disconnects is reported");
+    follow_peer(&network, &mut peer_events).await;
+
     network.step("LND and the replica verify each other's signatures");
     compare_signatures(&replica, &info.identity_pubkey, &network.fronts[0]).await;
 
@@ -93,6 +98,16 @@ async fn applications_see_the_front_nodes_channels_peers_fees_and_blocks(backend
     assert!(response.contains("mux-missing-front-nodes: alice"), "{response}");
     assert_eq!(get(&network, "/v1/channels").await["channels"][0]["chan_id"], chan_id.to_string());
     network.end().await;
+}
+
+async fn follow_peer(network: &Network, events: &mut rpc::Subscription<api::PeerEvent>) {
+    let (alice, bob) = (&network.fronts[0], &network.fronts[1]);
+    let event = |kind: EventType| api::PeerEvent { pub_key: bob.pubkey.clone(), r#type: kind.into() };
+    alice.connect(bob).await.unwrap();
+    while events.next().await.unwrap() != event(EventType::PeerOnline) {}
+    let request = rpc::DisconnectPeer { pub_key: bob.pubkey.clone() };
+    alice.client.call::<_, ()>("/lnrpc.Lightning/DisconnectPeer", request).await.unwrap();
+    while events.next().await.unwrap() != event(EventType::PeerOffline) {}
 }
 
 async fn compare_signatures(replica: &rpc::Client, virtual_node: &String, lnd: &super::Lnd) {

@@ -153,21 +153,38 @@ async fn the_proxy_caps_a_node_and_payments_move_to_the_other(backend: Backend) 
     let request = RouteFeeRequest { payment_request: payment_request.clone(), ..Default::default() };
     let estimate: RouteFeeResponse =
         setup.clients[0].call("/routerrpc.Router/EstimateRouteFee", request).await.unwrap();
+    let quoted = quoted_route(&setup.clients[0], &payment_request).await;
     order.request.fee_limit_sat = 0;
     assert_eq!(
         order.send(&setup.clients[0]).await.unwrap().failure_reason(),
         PaymentFailureReason::FailureReasonNoRoute
     );
+    // This is the text of a QR code.
+    let payment_request = format!("lightning:{payment_request}").to_uppercase();
     let request = lnrpc::SendRequest { payment_request, ..Default::default() };
     let sent: lnrpc::SendResponse =
         setup.clients[1].call("/lnrpc.Lightning/SendPaymentSync", request).await.unwrap();
-    assert_eq!(
-        sent.payment_route.unwrap().total_fees_msat,
-        estimate.routing_fee_msat,
-        "{}",
-        sent.payment_error
-    );
+    let route = sent.payment_route.expect(&sent.payment_error);
+    assert_eq!([estimate.routing_fee_msat, quoted.total_fees_msat], [route.total_fees_msat; 2]);
+    assert!(route.total_time_lock <= quoted.total_time_lock, "{route:?} exceeds {quoted:?}");
     setup.network.end().await;
+}
+
+/// Calls `QueryRoutes` with an invoice's terms, as Boltz does.
+async fn quoted_route(client: &RpcClient, payment_request: &str) -> lnrpc::Route {
+    let request = lnrpc::PayReqString { pay_req: payment_request.to_owned() };
+    let terms: lnrpc::PayReq = client.call("/lnrpc.Lightning/DecodePayReq", request).await.unwrap();
+    let request = lnrpc::QueryRoutesRequest {
+        pub_key: terms.destination,
+        amt_msat: terms.num_msat,
+        final_cltv_delta: terms.cltv_expiry.try_into().unwrap(),
+        cltv_limit: 1_008,
+        route_hints: terms.route_hints,
+        ..Default::default()
+    };
+    let mut found: lnrpc::QueryRoutesResponse =
+        client.call("/lnrpc.Lightning/QueryRoutes", request).await.unwrap();
+    found.routes.remove(0)
 }
 
 scenario!([lnd_0_21_bbolt]: figures_of_the_time_that_the_cluster_adds);

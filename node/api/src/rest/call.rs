@@ -14,7 +14,7 @@ use mux_raft::network::InboundConnectionInfo;
 use mux_raft::trace;
 use muxd_replica::macaroon::CallerAddress;
 use prost::Message as _;
-use prost_reflect::{DynamicMessage, MessageDescriptor};
+use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage as _};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tonic::codec::{DecodeBuf, Decoder, Streaming};
@@ -35,8 +35,8 @@ const ANSWER_BYTES_MAX: usize = 200 << 20;
 pub(super) enum CallInput {
     /// A message that was parsed from the URL.
     Message(DynamicMessage),
-    /// A JSON body, which is read only after the call is authorized.
-    Body(Body, MessageDescriptor),
+    /// A JSON body, which is read only after the call is authorized, and the fields from the path, which override it.
+    Body(Body, DynamicMessage),
 }
 
 /// Holds the error if the request body cannot be read or parsed.
@@ -58,7 +58,14 @@ pub(super) async fn make(
     let message = stream::once(async move {
         let read = match given {
             CallInput::Message(message) => Ok(message),
-            CallInput::Body(body, kind) => read_body(body, kind).await,
+            CallInput::Body(body, in_path) => {
+                read_body(body, in_path.descriptor()).await.map(|mut message| {
+                    for (field, value) in in_path.fields() {
+                        message.set_field(&field, value.clone());
+                    }
+                    message
+                })
+            }
         };
         read.map(|message| Frame::data(framed(&message))).map_err(|refusal| {
             let status = Status::new(refusal.code, refusal.text.clone());

@@ -1,7 +1,7 @@
 //! Generates the OpenAPI 3.0 document from the protobuf descriptors and their comments.
 
 use super::json::MessageDescriptors;
-use super::table::{RestRoute, field_of, rules};
+use super::table::{RestRoute, field_of, first_rules};
 use muxd_replica::rpc::{RPCS, Verb};
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
@@ -14,7 +14,7 @@ const IDEMPOTENT: [&str; 2] = ["lnrpc.Lightning/AddInvoice", "invoicesrpc.Invoic
 pub(super) fn describe(messages: &MessageDescriptors) -> String {
     let mut paths = Map::new();
     let mut schemas = Schemas { messages, all: Map::new() };
-    for rule in rules() {
+    for rule in first_rules() {
         let Some(method) = messages.method(rule.call) else { continue };
         let described = operation(&mut schemas, &rule, &method);
         let path = paths.entry(rule.template).or_insert_with(|| json!({}));

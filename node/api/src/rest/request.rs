@@ -42,18 +42,17 @@ pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<
         RouteMatch::Nothing => return Err(nothing()),
     };
     let call = calls.get(place).ok_or_else(nothing)?;
-    let kind = call.method.input();
+    let mut message = DynamicMessage::new(call.method.input());
+    for (name, text) in &in_path {
+        fields::from_path(&mut message, name, text)
+            .map_err(|error| RestError::unreadable(format!("{error:#}")))?;
+    }
     if parts.method == Method::POST {
         let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         if length.is_some_and(|length: u64| length > BODY_BYTES_MAX as u64) {
             return Err(too_large());
         }
-        return Ok(RequestedRpc::Call(call, CallInput::Body(body, kind)));
-    }
-    let mut message = DynamicMessage::new(kind);
-    for (name, text) in &in_path {
-        fields::from_path(&mut message, name, text)
-            .map_err(|error| RestError::unreadable(format!("{error:#}")))?;
+        return Ok(RequestedRpc::Call(call, CallInput::Body(body, message)));
     }
     fields::from_query(&mut message, query, &in_path)
         .map_err(|error| RestError::unreadable(format!("{error:#}")))?;

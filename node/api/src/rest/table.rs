@@ -17,9 +17,18 @@ pub(super) const fn rule(verb: Verb, template: &'static str, call: &'static str)
     RestRoute { verb, template, call }
 }
 
+/// LND's second route of `QueryRoutes`, whose body can have route hints.
+const QUERY_ROUTES_BY_POST: RestRoute =
+    rule(Verb::Post, "/v1/graph/routes/{pub_key}/{amt}", "lnrpc.Lightning/QueryRoutes");
+
+/// Returns the first REST route of each RPC that a replica serves.
+pub(super) fn first_rules() -> impl Iterator<Item = RestRoute> {
+    RPCS.iter().filter_map(|rpc| rpc.rest.map(|(verb, template)| rule(verb, template, rpc.name())))
+}
+
 /// Returns the REST routes of the RPCs that a replica serves.
 pub(super) fn rules() -> impl Iterator<Item = RestRoute> {
-    RPCS.iter().filter_map(|rpc| rpc.rest.map(|(verb, template)| rule(verb, template, rpc.name())))
+    first_rules().chain([QUERY_ROUTES_BY_POST])
 }
 
 #[derive(Debug, PartialEq, Eq)]

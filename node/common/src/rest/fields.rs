@@ -125,9 +125,10 @@ fn value_of(field: &FieldDescriptor, text: &str, base: IntegerBase) -> anyhow::R
         Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => signed(text, base, Value::I64),
         Kind::Uint32 | Kind::Fixed32 => unsigned(text, base, Value::U32),
         Kind::Uint64 | Kind::Fixed64 => unsigned(text, base, Value::U64),
-        Kind::Float | Kind::Double | Kind::Message(_) => {
-            Err(anyhow!("unsupported message type: {:?}", field.full_name()))
+        Kind::Double => {
+            text.parse().map(Value::F64).map_err(|_| wrong_number("ParseFloat", text, "invalid syntax"))
         }
+        Kind::Float | Kind::Message(_) => Err(anyhow!("unsupported message type: {:?}", field.full_name())),
     }
 }
 

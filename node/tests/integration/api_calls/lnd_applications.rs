@@ -2,6 +2,7 @@
 
 use super::lnd::{PREIMAGE, add, hold};
 use super::server::{NOW_MS, Server, ServerOptions, front_node, soon};
+use http_body_util::BodyExt as _;
 use mux_proto::lndapi::invoicesrpc::LookupInvoiceMsg;
 use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState;
@@ -12,7 +13,8 @@ use mux_raft::machine::command::{FinalOutcome, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
-use tonic::Code;
+use tonic::{Code, Request, Status, Streaming};
+use tower::ServiceExt as _;
 
 /// Stores invoices without payment requests, which is much faster than signing them.
 fn store_blank_invoices(server: &Server, count: u32) {
@@ -42,6 +44,66 @@ async fn lndhub_subscribes_with_the_highest_add_index_and_receives_new_payments(
     server.finish(1, 2, FinalOutcome::Settled);
     let first = soon(stream.message()).await.unwrap().unwrap();
     assert_eq!((first.state(), first.r_hash), (InvoiceState::Settled, made.r_hash));
+}
+
+/// Opens a stream with an empty request. The generated client has only the released methods.
+async fn subscribe(server: &Server, path: &str) -> Result<Streaming<()>, Status> {
+    let mut client = tonic::client::Grpc::new(server.link().await);
+    client.ready().await.unwrap();
+    let codec = tonic_prost::ProstCodec::<(), ()>::default();
+    Ok(client.server_streaming(Request::new(()), path.parse().unwrap(), codec).await?.into_inner())
+}
+
+#[tokio::test]
+async fn subscriptions_to_peers_and_transactions_stay_open_until_the_replica_stops() {
+    let server = Server::start().await;
+    let peers = subscribe(&server, "/lnrpc.Lightning/SubscribePeerEvents").await.unwrap();
+    let transactions = subscribe(&server, "/lnrpc.Lightning/SubscribeTransactions").await.unwrap();
+    server.add_and_pay().await;
+    server.streams.cancel();
+    for mut stream in [peers, transactions] {
+        let end = soon(stream.message()).await.unwrap_err();
+        assert!(end.code() == Code::Unavailable && end.message().contains("shutting down"), "{end}");
+    }
+}
+
+#[tokio::test]
+async fn an_operators_calls_about_channel_backups_and_mission_control_are_refused_with_their_cause() {
+    let server = Server::start().await;
+    for (path, cause) in [
+        ("/lnrpc.Lightning/SubscribeChannelBackups", "each front node has its own channel backup"),
+        ("/routerrpc.Router/ResetMissionControl", "mission control belongs to the paying nodes"),
+    ] {
+        let refusal = subscribe(&server, path).await.unwrap_err();
+        assert!(refusal.code() == Code::Unimplemented && refusal.message().contains(cause), "{refusal}");
+    }
+}
+
+#[tokio::test]
+async fn a_query_for_routes_over_rest_is_read_from_the_path_the_query_and_the_body() {
+    let (server, payee) = (Server::start().await, front_node(9));
+    let macaroon = hex::encode(std::fs::read(&server.files.lnd_macaroons[0]).unwrap());
+    // A valid request gets as far as the paying nodes, of which this cluster has none.
+    for (method, path, body, expected) in [
+        ("GET", format!("{payee}/5?time_pref=0.9"), "", "sending is off"),
+        ("GET", format!("{payee}/5?outgoing_chan_ids=7"), "", "cannot restrict a route by outgoing_chan_ids"),
+        ("GET", format!("{payee}/0"), "", "amount must be greater than 0"),
+        ("GET", "alice/5".to_owned(), "", "pub_key must be"),
+        ("POST", format!("{payee}/5"), r#"{"route_hints":[]}"#, "sending is off"),
+        (
+            "POST",
+            format!("{payee}/5"),
+            r#"{"ignored_pairs":[{}]}"#,
+            "cannot restrict a route by ignored_pairs",
+        ),
+    ] {
+        let request = http::Request::builder().method(method).uri(format!("/v1/graph/routes/{path}"));
+        let request = request.header("grpc-metadata-macaroon", macaroon.as_str());
+        let request = request.body(tonic::body::Body::new(body.to_owned())).unwrap();
+        let response = server.channel().await.oneshot(request).await.unwrap();
+        let text = soon(response.into_body().collect()).await.unwrap().to_bytes();
+        assert!(String::from_utf8_lossy(&text).contains(expected), "{method} {path}: {text:?}");
+    }
 }
 
 #[tokio::test]

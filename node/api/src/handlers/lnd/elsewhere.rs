@@ -35,10 +35,12 @@ fn not_served(context: &Context, call: &str) -> Status {
         context.read_cluster(|state| state.front_nodes().map(|front| front.alias.clone()).collect());
     names.sort_unstable();
     let whom = if names.is_empty() { "none has been added yet".into() } else { names.join(", ") };
-    let text = format!(
-        "{call} is not served here: this cluster has neither channels nor a wallet of its own; call one of \
-             its front nodes ({whom})"
-    );
+    let why = if call.contains("MissionControl") {
+        "mission control belongs to the paying nodes, and all of this cluster's applications share it"
+    } else {
+        "this cluster has neither channels nor a wallet of its own"
+    };
+    let text = format!("{call} is not served here: {why}; call one of its front nodes ({whom})");
     Status::new(Code::Unimplemented, text)
 }
 

@@ -5,12 +5,13 @@
 //!
 //! * `send`: starts payments. `order`: validates requests. `legacy`: the calls of LND 0.20 and earlier.
 //! * `unpayable`: the requests that the cluster fails without sending them. `track`: follows payments. `list`: lists them.
-//! * `estimate`: estimates fees.
+//! * `estimate`: estimates fees. `routes`: presents an estimate as a route.
 
 pub(super) mod estimate;
 pub(super) mod legacy;
 pub(super) mod list;
 mod order;
+pub(super) mod routes;
 pub(super) mod send;
 pub(super) mod track;
 mod unpayable;

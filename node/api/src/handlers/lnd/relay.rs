@@ -1,6 +1,7 @@
 //! Passes read-only calls on to the front nodes, over the links' connections.
 
 use super::channel_events::ChannelEvents;
+use super::peer_events::LatestPeers;
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use futures::StreamExt as _;
@@ -42,6 +43,7 @@ pub(in crate::handlers) struct Relay {
     /// The permits of each front node, and each application's share of them.
     permits: Mutex<BTreeMap<PermitOwner, Arc<Semaphore>>>,
     pub(super) channel_events: ChannelEvents,
+    pub(super) peers: LatestPeers,
 }
 
 type PermitOwner = (NodePubkey, Option<ApplicationId>);

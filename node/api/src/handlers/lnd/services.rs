@@ -3,11 +3,12 @@
 use super::blocks::BlockStream;
 use super::channel_events::ChannelEventStream;
 use super::invoice_stream::InvoiceStream;
-use super::payments::{self, Updates, each, estimate, legacy, once, send, track};
+use super::payments::{self, Updates, each, estimate, legacy, once, routes, send, track};
+use super::silent::{self, EventStream};
 use super::state::StateStream;
 use super::{
     LndServices, add, balances, blocks, channel_events, channels, decode, delete, graph, info,
-    invoice_stream, list, lookup, macaroons, settle, signatures, single, state, version,
+    invoice_stream, list, lookup, macaroons, peer_events, settle, signatures, single, state, version,
 };
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline};
@@ -18,10 +19,11 @@ use mux_proto::lndapi::invoicesrpc::invoices_server::{Invoices, InvoicesServer};
 use mux_proto::lndapi::lnrpc::lightning_server::Lightning as ReleasedLightning;
 use mux_proto::lndapi::lnrpc::state_server::{State, StateServer};
 use mux_proto::lndapi::routerrpc::router_server::{Router, RouterServer};
+use mux_proto::lndapi::signrpc::signer_server::{Signer, SignerServer};
 use mux_proto::lndapi::verrpc::versioner_server::{Versioner, VersionerServer};
 use mux_proto::lndapi::walletrpc::list_sweeps_response::Sweeps;
 use mux_proto::lndapi::walletrpc::wallet_kit_server::{WalletKit, WalletKitServer};
-use mux_proto::lndapi::{invoicesrpc, lnrpc, routerrpc, verrpc, walletrpc};
+use mux_proto::lndapi::{invoicesrpc, lnrpc, routerrpc, signrpc, verrpc, walletrpc};
 use muxd_replica::macaroon::calls;
 use std::sync::Arc;
 use tonic::service::{LayerExt as _, Routes};
@@ -37,6 +39,7 @@ pub(crate) fn add_lnd_services(routes: Routes, context: &Arc<Context>) -> Routes
                 .named_layer(LightningServer::new(complete.clone())),
         )
         .add_service(WalletKitServer::new(complete.clone()))
+        .add_service(SignerServer::new(complete.clone()))
         .add_service(RouterServer::new(complete))
         .add_service(StateServer::new(released.clone()))
         .add_service(ChainNotifierServer::new(released.clone()))
@@ -119,6 +122,9 @@ lightning_service! { ReleasedLightning for LndServices, |context, request|
 
 lightning_service! { Lightning for CompleteServices, |context, request|
     type SubscribeChannelEventsStream = ChannelEventStream;
+    type SubscribePeerEventsStream = EventStream<lnrpc::PeerEvent>;
+    type SubscribeChannelBackupsStream = EventStream<lnrpc::ChanBackupSnapshot>;
+    type SubscribeTransactionsStream = EventStream<lnrpc::Transaction>;
     type SendPaymentStream = Updates<lnrpc::SendResponse>;
     type SendToRouteStream = Updates<lnrpc::SendResponse>;
     fn list_invoices(lnrpc::ListInvoiceRequest) -> lnrpc::ListInvoiceResponse =
@@ -133,6 +139,14 @@ lightning_service! { Lightning for CompleteServices, |context, request|
         channel_events::subscribe(context);
     fn list_peers(lnrpc::ListPeersRequest) -> lnrpc::ListPeersResponse =
         channels::list_peers(context, request.into_inner()).await;
+    fn subscribe_peer_events(lnrpc::PeerEventSubscription) -> Self::SubscribePeerEventsStream =
+        peer_events::subscribe(context).await;
+    fn subscribe_channel_backups(lnrpc::ChannelBackupSubscription) -> Self::SubscribeChannelBackupsStream =
+        silent::subscribe_channel_backups(context);
+    fn subscribe_transactions(lnrpc::GetTransactionsRequest) -> Self::SubscribeTransactionsStream =
+        silent::subscribe(context);
+    fn query_routes(lnrpc::QueryRoutesRequest) -> lnrpc::QueryRoutesResponse =
+        once(context, request, routes::query_routes).await;
     fn fee_report(lnrpc::FeeReportRequest) -> lnrpc::FeeReportResponse = channels::fee_report(context).await;
     fn estimate_fee(lnrpc::EstimateFeeRequest) -> lnrpc::EstimateFeeResponse =
         channels::estimate_fee(context, request.into_inner()).await;
@@ -185,6 +199,11 @@ service! { Router for CompleteServices, |context, request|
 service! { WalletKit for CompleteServices, |context, request|
     fn list_sweeps(walletrpc::ListSweepsRequest) -> walletrpc::ListSweepsResponse =
         Ok(Response::new(no_sweeps(request.get_ref().verbose)));
+}
+
+service! { Signer for CompleteServices, |context, request|
+    fn verify_message(signrpc::VerifyMessageReq) -> signrpc::VerifyMessageResp =
+        Ok(Response::new(signrpc::VerifyMessageResp { valid: signatures::verify_with_key(request.get_ref())? }));
 }
 
 service! { State for LndServices, |context, request|

@@ -7,8 +7,9 @@ use crate::handlers::context::Context;
 use mux_proto::lndapi::lnrpc::{
     NodeInfoRequest, SignMessageRequest, SignMessageResponse, VerifyMessageRequest, VerifyMessageResponse,
 };
-use secp256k1::ecdsa::{RecoverableSignature, RecoveryId};
-use secp256k1::{Message, PublicKey, SECP256K1, SecretKey};
+use mux_proto::lndapi::signrpc::VerifyMessageReq;
+use secp256k1::ecdsa::{RecoverableSignature, RecoveryId, Signature};
+use secp256k1::{Message, PublicKey, SECP256K1, SecretKey, XOnlyPublicKey, schnorr};
 use sha2::{Digest as _, Sha256};
 use tonic::{Code, Response};
 
@@ -49,6 +50,32 @@ pub(super) async fn verify_message(
         Err(status) => return Err(status),
     };
     Ok(Response::new(VerifyMessageResponse { valid, pubkey: key.to_string() }))
+}
+
+/// `signrpc.Signer/VerifyMessage`: checks a plain signature, without LND's prefix, against the key in the request.
+pub(super) fn verify_with_key(request: &VerifyMessageReq) -> Result<bool, LndError> {
+    let bad_key = |error: secp256k1::Error| LndError::Refused(format!("unable to parse pubkey: {error}"));
+    let bad_signature =
+        |error: secp256k1::Error| LndError::Refused(format!("failed to decode signature: {error}"));
+    let mut hash = Sha256::new();
+    if !request.tag.is_empty() {
+        if !request.is_schnorr_sig {
+            return Err(LndError::Refused("tag needs is_schnorr_sig: set that, or leave the tag out".into()));
+        }
+        let tag = Sha256::digest(&request.tag);
+        hash = hash.chain_update(tag).chain_update(tag);
+    }
+    let digest = Message::from_digest(hash.chain_update(&request.msg).finalize().into());
+    if request.is_schnorr_sig {
+        let key = XOnlyPublicKey::from_slice(&request.pubkey).map_err(bad_key)?;
+        let signature = schnorr::Signature::from_slice(&request.signature).map_err(bad_signature)?;
+        return Ok(SECP256K1.verify_schnorr(&signature, &digest, &key).is_ok());
+    }
+    let key = PublicKey::from_slice(&request.pubkey).map_err(bad_key)?;
+    let mut signature = Signature::from_der(&request.signature).map_err(bad_signature)?;
+    // LND also accepts a high S value.
+    signature.normalize_s();
+    Ok(SECP256K1.verify_ecdsa(&digest, &signature, &key).is_ok())
 }
 
 fn digest(message: &[u8], is_single_hash: bool) -> Message {
@@ -94,6 +121,32 @@ fn regroup(groups: &[u8], from: u8, to: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plain_signature_is_valid_only_for_its_message() {
+        let key = secp256k1::Keypair::from_seckey_slice(SECP256K1, &[7; 32]).unwrap();
+        let hash = |bytes: &[u8]| Message::from_digest(Sha256::digest(bytes).into());
+        let ecdsa = VerifyMessageReq {
+            msg: "tea".into(),
+            signature: SECP256K1.sign_ecdsa(&hash(b"tea"), &key.secret_key()).serialize_der().to_vec().into(),
+            pubkey: key.public_key().serialize().to_vec().into(),
+            ..VerifyMessageReq::default()
+        };
+        let tag: [u8; 32] = Sha256::digest(b"shop").into();
+        let tagged = hash(&[tag.as_slice(), tag.as_slice(), b"tea".as_slice()].concat());
+        let schnorr = VerifyMessageReq {
+            msg: "tea".into(),
+            signature: SECP256K1.sign_schnorr_no_aux_rand(&tagged, &key).serialize().to_vec().into(),
+            pubkey: key.x_only_public_key().0.serialize().to_vec().into(),
+            is_schnorr_sig: true,
+            tag: "shop".into(),
+        };
+        for request in [ecdsa, schnorr] {
+            assert!(verify_with_key(&request).unwrap());
+            assert!(!verify_with_key(&VerifyMessageReq { msg: "coffee".into(), ..request.clone() }).unwrap());
+            assert!(verify_with_key(&VerifyMessageReq { pubkey: "".into(), ..request }).is_err());
+        }
+    }
 
     /// The test vector of LDK's `message_signing`, which uses the same format.
     #[test]

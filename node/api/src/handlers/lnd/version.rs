@@ -22,8 +22,8 @@ pub(super) fn get_version() -> verrpc::Version {
         app_minor,
         app_patch,
         app_pre_release: "beta".into(),
-        // LND's build tags for the subservers that a replica implements.
-        build_tags: vec!["chainrpc".into(), "invoicesrpc".into()],
+        // LND's build tags for the subservers of which a replica serves calls. lndclient requires all four by default.
+        build_tags: ["chainrpc", "invoicesrpc", "signrpc", "walletrpc"].map(String::from).into(),
         go_version: String::new(),
     }
 }
@@ -36,5 +36,14 @@ mod tests {
     fn the_major_minor_and_patch_numbers_match_the_version_string() {
         let [major, minor, patch] = PARTS;
         assert_eq!(LND, format!("{major}.{minor}.{patch}-{}", get_version().app_pre_release));
+    }
+
+    #[test]
+    fn the_build_tags_are_those_that_lndclient_requires_and_each_has_a_served_call() {
+        let tags = get_version().build_tags;
+        assert_eq!(tags, ["chainrpc", "invoicesrpc", "signrpc", "walletrpc"]);
+        for tag in tags {
+            assert!(muxd_replica::rpc::RPCS.iter().any(|rpc| rpc.name().starts_with(&tag)), "{tag}");
+        }
     }
 }

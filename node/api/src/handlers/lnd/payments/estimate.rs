@@ -22,8 +22,18 @@ const PATHS_MAX: usize = 8;
 
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The highest fee and time lock that a route may have.
+#[derive(Clone, Copy)]
+pub(super) struct RouteLimits {
+    pub(super) fee_max: Msat,
+    /// A block height.
+    pub(super) time_lock_max: i64,
+}
+
+const NO_LIMITS: RouteLimits = RouteLimits { fee_max: Msat(u64::MAX), time_lock_max: i64::MAX };
+
 /// What to estimate.
-enum Query {
+pub(super) enum Query {
     Node(NodePubkey, Msat),
     Invoice(Box<PayReq>),
 }
@@ -120,15 +130,24 @@ fn blinded_tail(terms: &BlindedPaymentPath, amount: Msat) -> Option<Tail> {
     Some(Tail { start, fee_msat: fee.0, cltv_delta: terms.total_cltv_delta.into() })
 }
 
-/// Asks the healthy paying nodes in the order of their balances, until one finds a route.
-///
-/// Whether there is a route depends on the balances. An application therefore gets an answer only for an amount and a
-/// fee that its budget allows.
 pub(in crate::handlers::lnd) async fn estimate_route_fee(
     call: Call,
     request: RouteFeeRequest,
 ) -> Result<RouteFeeResponse, Status> {
-    let (query, context) = (Query::of(&call, &request)?, &call.context);
+    let query = Query::of(&call, &request)?;
+    ask_paying_nodes(call, query, NO_LIMITS).await
+}
+
+/// Asks the healthy paying nodes in the order of their balances, until one finds a route.
+///
+/// Whether there is a route depends on the balances. An application therefore gets an answer only for an amount and a
+/// fee that its budget allows.
+pub(super) async fn ask_paying_nodes(
+    call: Call,
+    query: Query,
+    asked: RouteLimits,
+) -> Result<RouteFeeResponse, Status> {
+    let context = &call.context;
     let Some(nodes) = context.sender.nodes().filter(|_| context.sender.is_on()) else {
         return Err(Status::failed_precondition(format!(
             "sending is off: {}",
@@ -145,6 +164,7 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
         return query.failure(Reason::FailureReasonInsufficientBalance, &why);
     }
     let fee_max = limits.map_or(Msat(u64::MAX), |limits| limits.fee_max(query.amount()));
+    let allowed = RouteLimits { fee_max: Msat(fee_max.0.min(asked.fee_max.0)), ..asked };
     let mut usable = context.sender.availability(context.scope()).payers;
     usable.retain(|one| one.node.connected && !one.node.disabled && one.obstacle != Some(Obstacle::Stalled));
     usable.sort_by_key(|one| Reverse(one.node.outbound_msat.min(amount_max.0)));
@@ -157,7 +177,7 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
             let silent = || Err(Status::unavailable("the front node did not answer"));
             async move { quota.search(search).await.flatten().unwrap_or_else(silent) }
         };
-        let found = context.stop.run_until_cancelled(Box::pin(estimate(&query, node, fee_max, find))).await;
+        let found = context.stop.run_until_cancelled(Box::pin(estimate(&query, node, allowed, find))).await;
         result = match found.ok_or_else(|| Status::unavailable("this replica is shutting down"))? {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => query.failure(Reason::FailureReasonNoRoute, "unable to find a path to destination"),
@@ -172,7 +192,7 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
 async fn estimate<F: Future<Output = Result<RouteFeeResponse, Status>>>(
     query: &Query,
     payer: NodePubkey,
-    fee_max: Msat,
+    limits: RouteLimits,
     find: impl Fn(RouteFeeRequest) -> F,
 ) -> Result<Option<RouteFeeResponse>, Status> {
     let payee = query.payee().map(|tail| (tail, true));
@@ -182,20 +202,20 @@ async fn estimate<F: Future<Output = Result<RouteFeeResponse, Status>>>(
     for (tail, is_payee) in tails {
         let total_msat =
             query.amount().0.checked_add(tail.fee_msat).and_then(|msat| i64::try_from(msat).ok());
-        let Some(total_msat) = total_msat.filter(|_| tail.fee_msat <= fee_max.0) else { continue };
+        let Some(total_msat) = total_msat.filter(|_| tail.fee_msat <= limits.fee_max.0) else { continue };
         let (dest, amt_sat) = (tail.start.0.to_vec().into(), total_msat.saturating_add(999) / 1_000);
         let found = match find(RouteFeeRequest { dest, amt_sat, ..Default::default() }).await {
             Err(status) if is_no_route(&status) => continue,
             found => found?,
         };
         let fee_msat = found.routing_fee_msat.saturating_add_unsigned(tail.fee_msat);
-        if fee_msat.unsigned_abs() > fee_max.0 {
+        let time_lock = found.time_lock_delay.saturating_add(tail.cltv_delta);
+        if fee_msat.unsigned_abs() > limits.fee_max.0 || time_lock > limits.time_lock_max {
             continue;
         }
         let known: &mut RouteFeeResponse = highest.get_or_insert_default();
         known.routing_fee_msat = known.routing_fee_msat.max(fee_msat);
-        known.time_lock_delay =
-            known.time_lock_delay.max(found.time_lock_delay.saturating_add(tail.cltv_delta));
+        known.time_lock_delay = known.time_lock_delay.max(time_lock);
         if is_payee {
             break;
         }
@@ -241,8 +261,8 @@ mod tests {
     }
 
     /// Returns the fee and the time lock, and checks that LND learns of no amount above the limits.
-    async fn fee_of(invoice: PayReq, fee_max: u64) -> Option<(i64, i64)> {
-        let total_max = invoice.num_msat.unsigned_abs().saturating_add(fee_max);
+    async fn fee_of(invoice: PayReq, limits: RouteLimits) -> Option<(i64, i64)> {
+        let total_max = invoice.num_msat.unsigned_abs().saturating_add(limits.fee_max.0);
         let find = |request: RouteFeeRequest| async move {
             assert!(request.payment_request.is_empty());
             assert!(request.amt_sat.unsigned_abs() <= total_max.div_ceil(1_000));
@@ -251,8 +271,7 @@ mod tests {
             }
             Ok(RouteFeeResponse { routing_fee_msat: 1_000, time_lock_delay: 800, ..Default::default() })
         };
-        let found =
-            estimate(&Query::Invoice(Box::new(invoice)), key(PAYER), Msat(fee_max), find).await.unwrap();
+        let found = estimate(&Query::Invoice(Box::new(invoice)), key(PAYER), limits, find).await.unwrap();
         found.map(|found| (found.routing_fee_msat, found.time_lock_delay))
     }
 
@@ -269,7 +288,7 @@ mod tests {
             (i64::MAX / 10, vec![path(3, 2, u32::MAX)], None),
         ] {
             let invoice = PayReq { num_msat, blinded_paths, ..PayReq::default() };
-            assert_eq!(fee_of(invoice, u64::MAX).await, expected);
+            assert_eq!(fee_of(invoice, NO_LIMITS).await, expected);
         }
     }
 
@@ -290,7 +309,16 @@ mod tests {
                 route_hints,
                 ..PayReq::default()
             };
-            assert_eq!(fee_of(invoice, 5_000).await, expected);
+            assert_eq!(fee_of(invoice, RouteLimits { fee_max: Msat(5_000), ..NO_LIMITS }).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_estimate_leaves_out_the_route_hints_that_exceed_the_time_lock_limit() {
+        let route_hints = vec![hint(&[(4, 0), (5, 1_000)]), hint(&[(6, 0)])];
+        let invoice = PayReq { num_msat: 1_000_000, route_hints, ..PayReq::default() };
+        for (time_lock_max, expected) in [(880, Some((4_002, 880))), (879, Some((2_000, 840))), (839, None)] {
+            assert_eq!(fee_of(invoice.clone(), RouteLimits { time_lock_max, ..NO_LIMITS }).await, expected);
         }
     }
 }

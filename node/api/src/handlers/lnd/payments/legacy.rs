@@ -17,7 +17,7 @@ use tonic::Status;
 /// Up to this amount, LND's default fee limit is the amount itself. Above it, the limit is 5 %.
 const FULL_FEE_MSAT_MAX: i64 = 1_000_000;
 
-const NO_PATH: &str = "unable to find a path to destination";
+pub(super) const NO_PATH: &str = "unable to find a path to destination";
 
 pub(in crate::handlers::lnd) async fn send_payment_sync(
     call: Call,
@@ -70,7 +70,7 @@ pub(in crate::handlers::lnd) async fn send_payment_sync(
     Ok(SendResponse { payment_preimage: preimage(&shown), payment_route: Some(route), ..response })
 }
 
-fn fee_limit(limit: Option<Limit>, amount_msat: i64) -> i64 {
+pub(super) fn fee_limit(limit: Option<Limit>, amount_msat: i64) -> i64 {
     match limit {
         Some(Limit::Fixed(sat)) => sat.saturating_mul(1_000),
         Some(Limit::FixedMsat(msat)) => msat,
