@@ -4,12 +4,13 @@ import contextlib
 import json
 import os
 import subprocess
+import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from harness import call, responds, until
+from harness import State, call, responds, until
 
 
 @dataclass(frozen=True)
@@ -54,16 +55,22 @@ class Cluster:
         """Returns an invoice of a node outside the cluster."""
         return self._run("invoice", f"--amount-msat={sat * 1000}", f"--result={result}", f"--hold-ms={hold_ms}").strip()
 
-    def pay(self, invoice: str) -> None:
-        """Pays an invoice of the cluster from outside. Like a wallet, it retries while a link fails over."""
+    def pay(self, invoice: str, is_abandoned: threading.Event | None = None) -> bool:
+        """Pays an invoice of the cluster from outside. Like a wallet, it retries while a link fails over.
 
-        def attempt() -> bool:
+        Returns False if an attempt fails after `is_abandoned` was set.
+        """
+
+        def attempt() -> State | None:
             with contextlib.suppress(subprocess.CalledProcessError):
                 self._run("pay", *(f"--lnd={lnd['control']}" for lnd in self._endpoints["lnd"]), invoice)
-                return True
-            return False
+                return State.PAID
+            return State.REFUNDED if is_abandoned and is_abandoned.is_set() else None
 
-        until("the deposit is paid", attempt, 60)
+        return until("the invoice is paid", attempt, 60) is State.PAID
+
+    def await_leader_other_than(self, replica: Replica) -> None:
+        until("another replica is the leader", lambda: self.muxcli("status")["leader"] not in (None, replica.id), 60)
 
     def make_leader(self, replica: Replica) -> None:
         admin = self._endpoints["replicas"][0]["macaroon"]

@@ -1,102 +1,75 @@
-"""Runs LNbits and Nutshell, unmodified, as two applications of a cluster whose replicas are killed.
+"""Runs unmodified LND applications against a cluster whose replicas are killed.
 
     cargo build --bin demo
-    python3 chaos/applications/run.py
+    python3 chaos/applications/run.py [wallets] [boltz] [aperture]
 
-Each application is installed from PyPI below the target directory, and listens only on loopback. Exit code: 0 if the
-books match, 1 if they do not, 3 if this Python version cannot run the applications.
+`wallets` runs LNbits and Nutshell. Each application is installed below the target directory, and listens only on loopback.
+Exit code: 0 if all checks passed, 1 if one failed, 3 if this machine lacks the Python version, npm or Go for one.
 """
 
 import argparse
 import contextlib
-import os
 import shutil
-import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable
 from pathlib import Path
 
-from cluster import running_cluster
-from harness import Backend, free_port, responds, until
+from aperture import check_aperture
+from boltz_client import check_boltz
+from harness import Backend, free_port
 from lnbits_account import LnbitsAccount
-from network import Balancer, OutsideCallTrap
 from nutshell_account import NutshellAccount
+from programs import TARGET, MissingTool, python_packages, serving
 from scenario import PAYMENT_MAX_SAT, Scenario
+from testbed import Testbed, running_testbed
 from user import User
 
-HERE = Path(__file__).resolve().parent
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parents[1] / "target")).resolve()
 ACCOUNTS: dict[str, type[LnbitsAccount | NutshellAccount]] = {"lnbits": LnbitsAccount, "nutshell": NutshellAccount}
 
 
-def install(name: str) -> Path:
-    """Installs the pinned packages unless they are installed, and returns their directory."""
-    wanted, packages = HERE / f"requirements-{name}.txt", TARGET / "applications" / name
-    installed = packages / wanted.name
-    if not installed.exists() or installed.read_bytes() != wanted.read_bytes():
-        shutil.rmtree(packages, ignore_errors=True)
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", "--no-deps"]
-        subprocess.run([*pip, "--root-user-action=ignore", f"--target={packages}", f"--requirement={wanted}"], check=True)
-        shutil.copy(wanted, installed)
-    return packages
+def check_wallets(testbed: Testbed) -> str:
+    cluster, users = testbed.cluster, []
+    with contextlib.ExitStack() as running:
+        for name, account in ACCOUNTS.items():
+            packages, data, port = python_packages(name), testbed.directory / name, free_port()
+            data.mkdir()
+            cluster.add_application(name, PAYMENT_MAX_SAT)
+            backend = Backend(f"https://127.0.0.1:{testbed.balancer.port}", cluster.tls_cert, str(cluster.macaroon(name)))
+            environment = account.environment(backend, data) | testbed.environment | {"HOME": str(data)}
+            # -S hides the system's packages. LNbits looks for its static files below the working directory.
+            command = [sys.executable, "-S", "-m", "uvicorn", account.ASGI_APP, "--host=127.0.0.1", f"--port={port}"]
+            url = f"http://127.0.0.1:{port}"
+            running.enter_context(serving(command, packages, environment, data.with_suffix(".log"), url + account.READY_PATH))
+            users.append(User(name, account(url), cluster))
+        return Scenario(users, testbed).run()
 
 
-@contextlib.contextmanager
-def serving(name: str, packages: Path, environment: dict[str, str], log: Path) -> Iterator[str]:
-    """Runs an application, and yields its URL. It sees neither the caller's environment nor the system's packages."""
-    account, port = ACCOUNTS[name], free_port()
-    url = f"http://127.0.0.1:{port}"
-    command = [sys.executable, "-S", "-m", "uvicorn", account.ASGI_APP, "--host=127.0.0.1", f"--port={port}"]
-    # LNbits looks for its static files below the working directory.
-    with (
-        log.open("w") as output,
-        subprocess.Popen(command, cwd=packages, env=environment, stdout=output, stderr=output) as process,
-    ):
-        try:
-            until(f"{name} starts", lambda: process.poll() is not None or responds(url + account.READY_PATH))
-            if process.poll() is not None:
-                raise RuntimeError(f"{name} exited at its start: see {log}")
-            yield url
-        finally:
-            process.kill()
-
-
-def check(demo: Path, directory: Path) -> str:
-    packages = {name: install(name) for name in ACCOUNTS}
-    with running_cluster(demo, directory / "cluster") as cluster, Balancer(cluster) as balancer, OutsideCallTrap() as trap:
-        with contextlib.ExitStack() as running:
-            users = []
-            for name, account in ACCOUNTS.items():
-                data = directory / name
-                data.mkdir()
-                cluster.add_application(name, PAYMENT_MAX_SAT)
-                backend = Backend(f"https://127.0.0.1:{balancer.port}", cluster.tls_cert, str(cluster.macaroon(name)))
-                environment = account.environment(backend, data) | trap.environment() | {"HOME": str(data)}
-                url = running.enter_context(serving(name, packages[name], environment, directory / f"{name}.log"))
-                users.append(User(name, account(url), cluster))
-            summary = Scenario(users, cluster, balancer).run()
-        assert not trap.requests, f"an application tried to call other hosts: {trap.requests}"
-    return summary
+CHECKS: dict[str, Callable[[Testbed], str]] = {"wallets": check_wallets, "boltz": check_boltz, "aperture": check_aperture}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("checks", nargs="*", help="the checks to run (all)")
     parser.add_argument("--demo", type=Path, default=TARGET / "debug" / "demo", help="the demo program (%(default)s)")
     options = parser.parse_args()
+    if unknown := set(options.checks) - CHECKS.keys():
+        parser.error(f"unknown check {min(unknown)}: choose from {', '.join(CHECKS)}")
     if not options.demo.exists():
         parser.error(f"{options.demo} does not exist: run `cargo build --bin demo`")
-    if sys.version_info[:2] not in ((3, 11), (3, 12)):
-        print("NOT RUN: the pinned applications need Python 3.11 or 3.12")
-        return 3
-    directory = Path(tempfile.mkdtemp(prefix="mux-applications-"))
-    try:
-        print(check(options.demo.resolve(), directory), flush=True)
-    except BaseException:
-        print(f"FAILED. The data and the logs are in {directory}", flush=True)
-        raise
+    directory, exit_code = Path(tempfile.mkdtemp(prefix="mux-applications-")), 0
+    for name in dict.fromkeys(options.checks or CHECKS):
+        try:
+            with running_testbed(options.demo.resolve(), directory / name) as testbed:
+                print(CHECKS[name](testbed), flush=True)
+        except MissingTool as missing:
+            print(f"NOT RUN: {name}: {missing}", flush=True)
+            exit_code = 3
+        except BaseException:
+            print(f"FAILED: {name}. The data and the logs are in {directory}", flush=True)
+            raise
     shutil.rmtree(directory)
-    return 0
+    return exit_code
 
 
 if __name__ == "__main__":

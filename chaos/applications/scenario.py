@@ -2,11 +2,11 @@
 
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
 
-from cluster import Cluster
 from harness import State, T, until
-from network import Balancer
+from testbed import Testbed
 from user import User
 
 PAYMENT_MAX_SAT = 20_000
@@ -17,8 +17,8 @@ HELD_RESULTS = ("succeed", "succeed", "refuse")
 
 
 class Scenario:
-    def __init__(self, users: list[User], cluster: Cluster, balancer: Balancer) -> None:
-        self._users, self._cluster, self._balancer = users, cluster, balancer
+    def __init__(self, users: list[User], testbed: Testbed) -> None:
+        self._users, self._testbed, self._cluster = users, testbed, testbed.cluster
         # The number of withdrawals that were in flight at a kill.
         self._interrupted: Counter[User] = Counter()
 
@@ -48,8 +48,7 @@ class Scenario:
 
     def _kill_round(self, number: int) -> None:
         """Kills the applications' replica, as a follower or as the leader."""
-        cluster, victim = self._cluster, self._balancer.current
-        cluster.make_leader(victim if number % 2 else next(other for other in cluster.replicas if other != victim))
+        cluster, victim = self._cluster, self._testbed.victim(as_leader=number % 2 == 1)
         deposits = self._each(lambda user: user.request_deposit(3_000 + number))
         held = self._each(lambda _: [cluster.foreign_invoice(2_000 + number, result, HOLD_MS) for result in HELD_RESULTS])
 
@@ -61,7 +60,9 @@ class Scenario:
             user.withdraw(cluster.foreign_invoice(700 + number), State.PAID)
 
         with ThreadPoolExecutor(len(self._users) * (len(HELD_RESULTS) + 1)) as pool:
-            requests = [pool.submit(user.application.withdraw, invoice) for user in held for invoice in held[user]]
+            requests: list[Future[Any]] = [
+                pool.submit(user.application.withdraw, invoice) for user in held for invoice in held[user]
+            ]
             until("the cluster has the withdrawals", lambda: all(set(held[user]) <= user.payments().keys() for user in held))
             requests += [pool.submit(cluster.pay, deposit) for deposit in deposits.values()]
             with cluster.killed(victim):

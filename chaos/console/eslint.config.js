@@ -7,5 +7,5 @@ export default [
   { ignores: ["chaos/console/generated"] },
   js.configs.recommended,
   { languageOptions: { globals: globals.browser }, rules: { eqeqeq: "error", "prefer-const": "error" } },
-  { files: ["chaos/console/**"], languageOptions: { globals: globals.node } },
+  { files: ["chaos/console/**", "chaos/applications/**"], languageOptions: { globals: globals.node } },
 ];
