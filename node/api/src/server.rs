@@ -134,6 +134,7 @@ fn reflection() -> anyhow::Result<Routes> {
         .with_service_name("chainrpc.ChainNotifier")
         .with_service_name("invoicesrpc.Invoices")
         .with_service_name("routerrpc.Router")
+        .with_service_name("signrpc.Signer")
         .with_service_name("walletrpc.WalletKit")
         .with_service_name("grpc.health.v1.Health")
         .build_v1()

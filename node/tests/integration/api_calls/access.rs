@@ -83,8 +83,9 @@ async fn reflection_lists_the_services() {
         panic!("{answer:?}")
     };
     let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
-    for name in ["lnmux.Service", "mux.v1.InvoiceService", "mux.v1.ClusterService", "grpc.health.v1.Health"] {
-        assert!(names.contains(&name), "{names:?}");
+    let served = muxd_replica::rpc::RPCS.iter().map(|rpc| rpc.name().split_once('/').unwrap().0);
+    for name in served.chain(["grpc.health.v1.Health"]) {
+        assert!(names.contains(&name), "{name} is not in {names:?}");
     }
     assert!(!names.iter().any(|name| name.contains("raft")), "internals are not shown: {names:?}");
 }
