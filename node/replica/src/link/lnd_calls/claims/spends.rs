@@ -6,7 +6,8 @@
 //! reason, it is valid for several commitments of which one has the HTLC.
 
 use bitcoin::hashes::{Hash as _, ripemd160, sha256};
-use bitcoin::{Amount, OutPoint, Transaction, TxOut, Witness};
+use bitcoin::taproot::TAPROOT_CONTROL_BASE_SIZE;
+use bitcoin::{Amount, OutPoint, TapLeafHash, Transaction, TxOut, Witness};
 use mux_raft::machine::model::Htlc;
 use mux_raft::types::{BlockHeight, PaymentHash};
 use std::collections::BTreeMap;
@@ -64,6 +65,29 @@ impl Spend {
         let may_match = !output.script_pubkey.is_p2wsh() || script.windows(lock.len()).any(|at| at == lock);
         may_match && self.height >= htlc.expiry
     }
+
+    /// Returns the number of a taproot script's arguments, which precede the script and the control block.
+    fn taproot_arguments(&self) -> usize {
+        self.witness.len().saturating_sub(if self.witness.taproot_annex().is_some() { 3 } else { 2 })
+    }
+
+    /// Returns whether this taproot spend cannot be the timeout of an HTLC with the hash that `claim` reveals on the same
+    /// commitment.
+    ///
+    /// HTLCs with one hash and direction share their success leaf, whose hash is in a timeout's control block. Exactly one
+    /// of an HTLC's two leaves needs both signatures, so with the preimage, the leaves of one direction have four arguments.
+    fn has_other_hash_than(&self, claim: &Self) -> bool {
+        if self.witness.iter().take(self.taproot_arguments()).any(|argument| argument.len() == 32) {
+            // Only a success leaf takes a preimage.
+            return true;
+        }
+        let path =
+            self.witness.taproot_control_block().and_then(|block| block.get(TAPROOT_CONTROL_BASE_SIZE..));
+        let (Some(path), Some(success)) = (path, claim.witness.taproot_leaf_script()) else { return false };
+        let success = TapLeafHash::from_script(success.script, success.version).to_byte_array();
+        self.taproot_arguments().saturating_add(claim.taproot_arguments()) == 4
+            && !path.as_chunks::<32>().0.contains(&success)
+    }
 }
 
 /// Finds the transaction that spends this output.
@@ -114,13 +138,20 @@ impl CommitmentSpends {
             return SpendProof::Pending;
         }
         let (mut claimed, mut timed_out, mut height) = (false, false, 0);
-        for (output, spend) in self.outputs.values().filter(|(output, _)| output.value == htlc.amount) {
-            let Some(spend) = spend else { continue };
+        let candidates = self.outputs.iter().filter(|(_, (output, _))| output.value == htlc.amount);
+        let spent =
+            candidates.filter_map(|(point, (output, spend))| Some((point.txid, output, spend.as_ref()?)));
+        let claims: Vec<_> = spent.clone().filter(|(.., spend)| spend.has_preimage(&htlc.hash)).collect();
+        for (commitment, output, spend) in spent {
             height = height.max(spend.height);
             if spend.has_preimage(&htlc.hash) {
                 claimed = true;
             } else {
-                timed_out |= spend.may_be_timeout(output, htlc);
+                let is_other = output.script_pubkey.is_p2tr()
+                    && claims
+                        .iter()
+                        .any(|(txid, _, claim)| *txid == commitment && spend.has_other_hash_than(claim));
+                timed_out |= !is_other && spend.may_be_timeout(output, htlc);
             }
         }
         match (claimed, timed_out) {

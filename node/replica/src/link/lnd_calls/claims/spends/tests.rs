@@ -1,4 +1,5 @@
 use super::*;
+use bitcoin::taproot::LeafVersion;
 use bitcoin::{ScriptBuf, TxIn, absolute::LockTime, transaction::Version};
 use mux_raft::types::Preimage;
 
@@ -111,5 +112,46 @@ fn a_claim_on_one_of_several_channels_proves_nothing_until_the_equal_outputs_of_
         assert_eq!(spends.proof(&terms()), expected);
         spends.clear();
         assert_eq!(spends.proof(&terms()), SpendProof::Pending, "after a reorganization");
+    }
+}
+
+/// Returns the success and the timeout witness of a taproot HTLC, as in LND's input/script_utils.go. The success leaf
+/// needs two signatures if the commitment's owner receives the HTLC, and otherwise the timeout leaf does.
+fn taproot_witnesses(preimage: [u8; 32], owner_receives: bool) -> [Witness; 2] {
+    let leaves = [script(preimage), vec![0xb1]].map(|leaf| [leaf, vec![u8::from(owner_receives)]].concat());
+    let witness = |leaf: usize, arguments: &[&[u8]]| {
+        let sibling =
+            TapLeafHash::from_script(bitcoin::Script::from_bytes(&leaves[1 - leaf]), LeafVersion::TapScript);
+        let control_block = [&[0xc0; 33][..], &sibling.to_byte_array()[..]].concat();
+        let mut witness = Witness::from_slice(arguments);
+        witness.push(&leaves[leaf]);
+        witness.push(control_block);
+        witness
+    };
+    if owner_receives {
+        [witness(0, &[SIGNATURE, SIGNATURE, &preimage]), witness(1, &[SIGNATURE])]
+    } else {
+        [witness(0, &[SIGNATURE, &preimage]), witness(1, &[SIGNATURE, SIGNATURE])]
+    }
+}
+
+#[test]
+fn a_taproot_claim_is_proved_next_to_an_equal_output_only_if_that_has_another_hash() {
+    for is_own_commitment in [true, false] {
+        let [claim, own_timeout] = taproot_witnesses(PREIMAGE, is_own_commitment);
+        let [other_claim, other_timeout] = taproot_witnesses([2; 32], is_own_commitment);
+        let [outgoing_claim, _] = taproot_witnesses(PREIMAGE, !is_own_commitment);
+        let mut with_annex = own_timeout.clone();
+        with_annex.push(PREIMAGE);
+        assert_eq!(prove(P2TR, &[SAT], &[(101, own_timeout.clone())]), SpendProof::TimedOut(101));
+        for (first, second, expected) in [
+            (&claim, &other_timeout, SpendProof::Claimed(101)),
+            (&claim, &other_claim, SpendProof::Claimed(101)),
+            (&claim, &own_timeout, SpendProof::Ambiguous),
+            (&outgoing_claim, &own_timeout, SpendProof::Ambiguous),
+            (&outgoing_claim, &with_annex, SpendProof::Ambiguous),
+        ] {
+            assert_eq!(prove(P2TR, &[SAT, SAT], &[(90, first.clone()), (101, second.clone())]), expected);
+        }
     }
 }
