@@ -75,7 +75,8 @@ impl Channel {
         let scid = if channel.zero_conf_confirmed_scid == 0 {
             channel.chan_id
         } else {
-            channel.zero_conf_confirmed_scid
+            // An alias is above every real scid, and a splice's scid is above the channel's first one.
+            channel.zero_conf_confirmed_scid.min(channel.chan_id)
         };
         Some(Self {
             id: channel.chan_id,
@@ -123,6 +124,20 @@ impl Channel {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_channels_age_counts_from_its_first_confirmation_and_not_from_a_splice() {
+        let opened_at = |id_height: u64, confirmed_height: u64| {
+            let channel = lnrpc::Channel {
+                remote_pubkey: "02".repeat(33),
+                chan_id: id_height << 40,
+                zero_conf_confirmed_scid: confirmed_height << 40,
+                ..Default::default()
+            };
+            Channel::from_lnd(&channel).unwrap().opened_at
+        };
+        assert_eq!([opened_at(500, 0), opened_at(16_000_000, 500), opened_at(500, 900)], [500; 3]);
+    }
 
     #[test]
     fn a_channel_has_the_smaller_slot_limit_and_pending_htlcs_reduce_its_free_capacity() {
