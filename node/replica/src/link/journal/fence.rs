@@ -43,11 +43,17 @@ impl FenceView {
 /// A front node's verdict, with the node's alias and the verdict's time.
 type HeardVerdict = (Verdict, String, Instant);
 
-/// The last verdict of each front node. Clones share them.
+/// The last verdict at each endpoint of each front node. Clones share them.
+///
+/// A restore cannot fence the proxy of a standby LND, so that proxy's verdict must not replace another's after a failover.
 #[derive(Clone, Default)]
-pub(in crate::link) struct FenceVerdicts(Arc<Mutex<BTreeMap<NodePubkey, HeardVerdict>>>);
+pub(in crate::link) struct FenceVerdicts(Arc<Mutex<BTreeMap<(NodePubkey, String), HeardVerdict>>>);
 
 impl FenceVerdicts {
+    fn record(&self, node: NodePubkey, endpoint: &str, alias: &str, verdict: Verdict) {
+        self.0.lock().insert((node, endpoint.to_owned()), (verdict, alias.to_owned(), Instant::now()));
+    }
+
     /// Returns the alias of a node with one of these verdicts.
     fn find(&self, verdicts: &[Verdict]) -> Option<String> {
         let mut all = self.0.lock();
@@ -118,7 +124,7 @@ pub(in crate::link) async fn follow_fence(
             CheckFenceRequest { log_time_ms, take_over: verdicts.may_take_over(), ..Default::default() };
         match client.check_fence(request).await {
             Ok(Some(status)) => {
-                verdicts.0.lock().insert(source.node, (status.verdict(), alias.to_owned(), Instant::now()));
+                verdicts.record(source.node, client.endpoint(), alias, status.verdict());
                 *view.write() = FenceView::Present(Box::new(status));
             }
             Ok(None) => *view.write() = FenceView::Absent,
@@ -146,6 +152,20 @@ mod tests {
     use super::*;
     use Verdict::{Conflicting, Contested, Current, Superseded, Waiting};
 
+    #[tokio::test]
+    async fn a_failover_of_lnd_neither_revives_a_fenced_cluster_nor_suspends_the_restored_one() {
+        let is_suspended = |heard: [(&str, Verdict); 2]| {
+            let verdicts = FenceVerdicts::default();
+            for (endpoint, verdict) in heard {
+                verdicts.record(NodePubkey([2; 33]), endpoint, "alice", verdict);
+            }
+            verdicts.suspension().is_some()
+        };
+        assert!(is_suspended([("leader", Superseded), ("standby", Current)]));
+        assert!(!is_suspended([("leader", Current), ("standby", Waiting)]));
+        assert!(!is_suspended([("leader", Superseded), ("leader", Current)]), "the fence was reset");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_cluster_is_suspended_if_it_is_superseded_or_still_waits_for_its_first_front_node() {
         for (given, is_suspended, may_take_over) in [
@@ -157,7 +177,7 @@ mod tests {
         ] {
             let verdicts = FenceVerdicts::default();
             for (verdict, node) in given.iter().zip(0..) {
-                verdicts.0.lock().insert(NodePubkey([node; 33]), (*verdict, "alice".into(), Instant::now()));
+                verdicts.record(NodePubkey([node; 33]), "proxy:10019", "alice", *verdict);
             }
             assert_eq!(
                 (verdicts.suspension().is_some(), verdicts.may_take_over()),
