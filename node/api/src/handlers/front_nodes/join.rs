@@ -7,7 +7,7 @@ use crate::handlers::error::ApiError;
 use bytes::Bytes;
 use futures::future::join_all;
 use mux_proto::mux::v1::join_service_server::JoinService;
-use mux_proto::mux::v1::{AddFrontNodeRequest, JoinFrontNodeRequest, JoinFrontNodeResponse};
+use mux_proto::mux::v1::{AddFrontNodeRequest, FrontNodeInfo, JoinFrontNodeRequest, JoinFrontNodeResponse};
 use mux_raft::machine::definition::DefinitionCommand;
 use mux_raft::machine::model::FrontNodeAccess;
 use mux_raft::machine::{Command, State, level};
@@ -97,6 +97,7 @@ pub(in crate::handlers) async fn join(
         return Err(ApiError::Precondition(why).into());
     }
     let has_paying = paying.is_some();
+    let dropped = find(context, &node).and_then(|known| dropped_endpoints(&known, &request));
     let prepared = prepare(context, node, request, (is_budget_admin, paying)).await?;
     store_and_check(context, joined, &prepared).await?;
     let renewed = context.read_cluster(|state| state.front_node(&node).is_some());
@@ -129,8 +130,22 @@ pub(in crate::handlers) async fn join(
         unconfirmed_replicas: unconfirmed.into_iter().collect(),
         sending,
         certificate_replaced: prepared.is_certificate_replaced,
-        warnings: warning.into_iter().collect(),
+        warnings: warning.into_iter().chain(dropped).collect(),
     }))
+}
+
+/// Returns a warning if the join takes endpoints from a node, because `muxd setup` writes only its own machine's.
+fn dropped_endpoints(known: &FrontNodeInfo, join: &JoinFrontNodeRequest) -> Option<String> {
+    let is_kept = |address: &&str| join.endpoints.iter().any(|one| one.address == **address);
+    let dropped: Vec<_> =
+        known.endpoints.iter().map(|one| one.address.as_str()).filter(|one| !is_kept(one)).collect();
+    (!known.from_configuration && join.endpoints.len() < known.endpoints.len()).then(|| {
+        format!(
+            "the replicas no longer use {}: if the node can fail over to it, add it to the join file's [[endpoints]], and \
+             join again",
+            dropped.join(" and ")
+        )
+    })
 }
 
 fn validate(link: &[u8], paying: Option<&[u8]>) -> Result<(), ApiError> {
@@ -252,4 +267,29 @@ fn settings(
         cltv_delta: cltv_delta.unwrap_or(known.cltv_delta),
         ..Default::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::mux::v1::FrontNodeEndpoint;
+
+    #[test]
+    fn a_join_warns_if_it_drops_a_standbys_endpoint_but_not_if_it_moves_the_node() {
+        let endpoints = |addresses: &[&str]| -> Vec<_> {
+            let endpoint =
+                |one: &&str| FrontNodeEndpoint { address: (*one).to_owned(), ..Default::default() };
+            addresses.iter().map(endpoint).collect()
+        };
+        let warning = |before: &[&str], from_configuration| {
+            let known =
+                FrontNodeInfo { endpoints: endpoints(before), from_configuration, ..Default::default() };
+            dropped_endpoints(
+                &known,
+                &JoinFrontNodeRequest { endpoints: endpoints(&["a:1"]), ..Default::default() },
+            )
+        };
+        assert!(warning(&["a:1", "b:1"], false).unwrap().contains("no longer use b:1:"));
+        assert_eq!([warning(&["a:1", "b:1"], true), warning(&["b:1"], false)], [None, None]);
+    }
 }
