@@ -286,6 +286,26 @@ tests:
               summary: "lnd-0: HTLCs are failing or waiting because the proxy is disconnected from LND"
               runbook_url: deploy/runbooks/MuxProxyAway.md
 
+  - name: the proxy of a standby LND raises no alert while the leader's proxy has its node
+    interval: 1m
+    input_series:
+      - {series: 'mux_proxy_seat_held{job="lnd",instance="lnd-0"}', values: '1x20 stale'}
+      - {series: 'mux_proxy_seat_held{job="lnd",instance="lnd-1"}', values: '0x30'}
+      - {series: 'mux_proxy_lnd_waiting{job="lnd",instance="lnd-1"}', values: '1x30'}
+      - {series: 'mux_proxy_journal_gaps{job="lnd",instance="lnd-1",kind="not_started"}', values: '1x30'}
+      - {series: 'mux_proxy_journal_needs_backup{job="lnd",instance="lnd-1"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: MuxProxyAway}
+      - {eval_time: 19m, alertname: MuxJournalGap}
+      - {eval_time: 19m, alertname: MuxJournalNeedsBackup}
+      - eval_time: 25m
+        alertname: MuxProxyAway
+        exp_alerts:
+          - exp_labels: {job: lnd, instance: lnd-1, client: LND, severity: critical}
+            exp_annotations:
+              summary: "lnd-1: HTLCs are failing or waiting because the proxy is disconnected from LND"
+              runbook_url: deploy/runbooks/MuxProxyAway.md
+
   - name: standby proxies
     interval: 1m
     input_series:

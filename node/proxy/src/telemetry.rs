@@ -24,6 +24,7 @@ pub(super) struct ProxyMetrics {
 impl ProxyMetrics {
     pub(super) fn new(interceptors: Vec<String>) -> Self {
         gauge!("mux_proxy_seat_held").set(0.0);
+        Self::lnd_waiting(false);
         // Create the counters at zero, so that the first response shows as an increase.
         for action in ["settle", "fail", "resume"] {
             counter!("mux_proxy_answers_total", "action" => action).increment(0);
@@ -44,6 +45,11 @@ impl ProxyMetrics {
         } else if let Some(since) = self.empty_since.take() {
             histogram!("mux_proxy_seat_gap_seconds").record(since.elapsed().as_secs_f64());
         }
+    }
+
+    /// Records whether LND waits to start, as it does until it wins its leader election.
+    pub(super) fn lnd_waiting(is_waiting: bool) {
+        gauge!("mux_proxy_lnd_waiting").set(u8::from(is_waiting));
     }
 
     /// Records the latency that the proxy added to a client's response that arrived at `received_at`.

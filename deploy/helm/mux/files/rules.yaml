@@ -320,7 +320,8 @@ groups:
       - alert: MuxProxyAway
         expr: |
           (label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
-          unless on () count(mux_proxy_seat_held == 0)
+          unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on () mux_proxy_seat_held == 1)
+          unless on () count(mux_proxy_seat_held == 0 unless mux_proxy_lnd_waiting == 1)
           <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}))
           or mux_proxy_htlcs > 0 and mux_proxy_clients == 0)
           or on () (max by (job, namespace, node, what) (mux_alarm_active{name="MuxProxyAway",isolated=""}
@@ -421,7 +422,7 @@ groups:
 
       - alert: MuxJournalNeedsBackup
         expr: |
-          (mux_proxy_journal_needs_backup == 1)
+          (mux_proxy_journal_needs_backup == 1 unless mux_proxy_lnd_waiting == 1)
           or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalNeedsBackup",isolated=""}
           or mux_alarm_active{name="MuxJournalNeedsBackup"} unless on (job, namespace) mux_raft_has_quorum == 1))
         for: 1m
@@ -432,7 +433,7 @@ groups:
 
       - alert: MuxJournalGap
         expr: |
-          (mux_proxy_journal_gaps{kind!="slot_not_held"} > 0)
+          (mux_proxy_journal_gaps{kind!="slot_not_held"} > 0 unless ignoring (kind) mux_proxy_lnd_waiting == 1)
           or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalGap",isolated=""}
           or mux_alarm_active{name="MuxJournalGap"} unless on (job, namespace) mux_raft_has_quorum == 1))
         for: 15m

@@ -192,6 +192,7 @@ impl SlotTask {
     fn held(&mut self, up: &mut Option<LndConnection>) {
         if let Some(up) = up {
             self.report_slot(true);
+            ProxyMetrics::lnd_waiting(false);
             self.settles_since = Some(Instant::now());
             up.stream.held = true;
             up.slot_held.notify_one();
@@ -267,6 +268,7 @@ impl SlotTask {
     /// Records that the slot is not held. Each distinct error is logged once, even if several alternate.
     fn record_not_held(&mut self, error: &LndError) {
         self.report_slot(false);
+        ProxyMetrics::lnd_waiting(matches!(error, LndError::NotActive { state: "WAITING_TO_START", .. }));
         self.settles_since = None;
         let why = match error {
             LndError::Refused(refusal) => InterceptorSlotStatus::Refused(refusal.clone()),

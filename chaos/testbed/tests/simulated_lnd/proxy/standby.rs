@@ -24,8 +24,14 @@ pub(super) async fn start() -> (RunningNode, ProxyProcess) {
     (node, proxy)
 }
 
-/// Starts a proxy with a macaroon that its clients do not use, in a file that tests can replace.
 async fn start_at(node: &RunningNode, grpc: SocketAddr, spot: &ProcessPlacement) -> ProxyProcess {
+    let proxy = launch(node, grpc, spot);
+    proxy.wait_for_standby(TIMEOUT).await.unwrap();
+    proxy
+}
+
+/// Starts a proxy with a macaroon that its clients do not use, in a file that tests can replace.
+fn launch(node: &RunningNode, grpc: SocketAddr, spot: &ProcessPlacement) -> ProxyProcess {
     let macaroon = macaroon_file(node);
     std::fs::copy(node.dir().join("multiplexer.macaroon"), &macaroon).unwrap();
     let lnd = LndEndpoint {
@@ -36,9 +42,7 @@ async fn start_at(node: &RunningNode, grpc: SocketAddr, spot: &ProcessPlacement)
         macaroon: &macaroon,
     };
     let executable = Executable::at(env!("CARGO_BIN_EXE_demo"));
-    let proxy = ProxyProcess::start(&executable, (spot, node.dir()), &lnd, 1).unwrap();
-    proxy.wait_for_standby(TIMEOUT).await.unwrap();
-    proxy
+    ProxyProcess::start(&executable, (spot, node.dir()), &lnd, 1).unwrap()
 }
 
 fn macaroon_file(node: &RunningNode) -> PathBuf {
@@ -69,6 +73,22 @@ async fn wait_for_processes(proxy: &ProxyProcess, expected: usize) {
     };
     let what = format!("{expected} proxy processes run");
     until(&what, TIMEOUT, || async { (count() == expected).then_some(()) }).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_proxy_reports_whether_its_lnd_waits_for_the_leader_election() {
+    for standby in [true, false] {
+        let node = Server::start(Config { standby, ..Config::new("alice") }).await.unwrap();
+        let mut proxy = launch(&node, node.ready().grpc, &ProcessPlacement::here());
+        let expected = [standby, !standby].map(|is_set| Some(f64::from(u8::from(is_set))));
+        let is_reported = || async {
+            let gauges =
+                [proxy.metric("mux_proxy_lnd_waiting").await, proxy.metric("mux_proxy_seat_held").await];
+            (gauges == expected).then_some(())
+        };
+        until("the proxy reports LND's state", TIMEOUT, is_reported).await.unwrap();
+        proxy.kill_all().await.unwrap();
+    }
 }
 
 #[tokio::test]

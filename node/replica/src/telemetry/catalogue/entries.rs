@@ -608,6 +608,11 @@ pub const CATALOGUE: &[Metric] = &[
         counter("mux_proxy_payments_total", &["result"], "Replicas' payments that the proxy sent or refused"),
     ),
     gauge("mux_proxy_seat_held", &[], "`muxd proxy`: 1 if the proxy holds LND's interceptor stream"),
+    gauge(
+        "mux_proxy_lnd_waiting",
+        &[],
+        "`muxd proxy`: 1 if LND waits to start, as a standby of its leader election does",
+    ),
     histogram(
         "mux_proxy_seat_gap_seconds",
         &[],

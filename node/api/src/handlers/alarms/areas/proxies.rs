@@ -11,6 +11,7 @@ use muxd_replica::link::{FenceView, Links};
 entries! {
     // A proxy does not know that its node is disabled, and its metrics share no label with the replicas'. The query
     // therefore excuses as many proxies as there are nodes in maintenance. The check covers each cluster's other nodes.
+    // It also excuses the proxy of a standby LND, as long as any proxy has its node.
     PROXY_AWAY = Entry::critical("MuxProxyAway", &[Area::Proxies], START_NODE)
         .needs(&[Need::Proxy])
         .alert(
@@ -21,7 +22,8 @@ entries! {
         .outside_query(
             "",
             r#"label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
-            unless on () count(mux_proxy_seat_held == 0)
+            unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on () mux_proxy_seat_held == 1)
+            unless on () count(mux_proxy_seat_held == 0 unless mux_proxy_lnd_waiting == 1)
             <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}))
             or mux_proxy_htlcs > 0 and mux_proxy_clients == 0"#,
         );
