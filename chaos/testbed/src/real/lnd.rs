@@ -101,6 +101,44 @@ impl Lnd {
         Ok(lnd)
     }
 
+    /// Starts another instance of this node, and waits until it takes part in LND's leader election. It has the same
+    /// listener for peers, which only the leader opens.
+    pub async fn start_standby(&self, name: &'static str) -> Result<Self> {
+        let (dir, [grpc, _]) = (self.dir.with_file_name(name), free_ports()?);
+        let own = [
+            format!("--lnddir={}", dir.display()),
+            format!("--rpclisten={grpc}"),
+            format!("--cluster.id={name}"),
+        ];
+        let shared = self.arguments.iter().filter(|flag| !flag.to_string_lossy().starts_with("--rpclisten="));
+        let arguments: Vec<OsString> = shared.cloned().chain(own.map(OsString::from)).collect();
+        let process = Process::start(name, &self.executable, &arguments, &dir)?;
+        let tls_cert = dir.join("tls.cert");
+        let mut client = rpc::Client::new(grpc, &tls_cert);
+        client.macaroon.clone_from(&self.client.macaroon);
+        until(&format!("{name} is a standby"), TIMEOUT, || async {
+            let GetStateResponse { state } =
+                client.call("/lnrpc.State/GetState", GetStateRequest {}).await.ok()?;
+            (state == WalletState::WaitingToStart as i32).then_some(())
+        })
+        .await?;
+        let mut peer = Peer::at(name, self.listener, Duration::ZERO).await?;
+        peer.pubkey.clone_from(&self.pubkey);
+        let (executable, network) = (self.executable.clone(), self.network);
+        Ok(Self {
+            peer,
+            grpc,
+            tls_cert,
+            client,
+            process,
+            is_stopped: false,
+            executable,
+            arguments,
+            dir,
+            network,
+        })
+    }
+
     /// Returns the path of the admin macaroon.
     pub fn macaroon_file(&self) -> PathBuf {
         self.dir.join(format!("data/chain/bitcoin/{}/admin.macaroon", self.network))

@@ -2,6 +2,7 @@
 
 mod figures;
 mod setup;
+mod splice;
 
 use super::payments::{front_nodes_of, hash_of};
 use super::{Backend, CAPACITY, SendPayment, TIMEOUT, rpc, wait_until};

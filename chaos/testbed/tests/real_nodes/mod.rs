@@ -26,6 +26,7 @@ mod hub;
 mod jammer;
 mod jamming;
 mod jamming_figures;
+mod leader_election;
 mod ledger;
 mod mixed;
 mod node;
@@ -39,7 +40,9 @@ pub mod payouts;
 mod proxy;
 mod receiving;
 mod relayed_calls;
+mod remote_signer;
 mod store;
+mod taproot;
 mod wallet;
 
 pub use backend::Backend;

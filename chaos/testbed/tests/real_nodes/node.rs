@@ -22,6 +22,10 @@ impl Lnd {
         Self(real::Lnd::start(backend.release, backend.round_trip, dir, name, chain, flags).await.unwrap())
     }
 
+    pub async fn start_standby(&self, name: &'static str) -> Self {
+        Self(self.0.start_standby(name).await.unwrap())
+    }
+
     pub async fn stop(&mut self) {
         self.0.stop().await.unwrap();
     }

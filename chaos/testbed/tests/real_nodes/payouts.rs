@@ -106,6 +106,43 @@ impl Payouts {
         Box::pin(Self::configure(network, accesses, hint_fee_msat)).await
     }
 
+    /// Opens a channel between the only payer and the only front node, which pays through its proxy. Each side has half.
+    pub(super) async fn with_one_channel(mut network: Network) -> Self {
+        let (payer, front) = (&network.payers[0], &network.fronts[0]);
+        let open =
+            rpc::OpenChannel { push_sat: CAPACITY / 2, ..rpc::OpenChannel::to(&front.pubkey, CAPACITY) };
+        network.open_channel(payer, front, open).await;
+        network.mine(6).await;
+        network.wait_channels().await;
+        front.wait_in_graph(front, payer).await;
+        let proxy = proxy::start(&network.cluster.options().executable, network.dir.0.path(), front).await;
+        let access = (proxy.address, bake_paying(&network, front).await);
+        network.proxies.push(proxy);
+        let mut setup = Box::pin(Self::configure(network, vec![access], 0)).await;
+        setup.network.cluster.wait_newest_level(super::TIMEOUT).await.unwrap();
+        setup
+    }
+
+    /// Creates an invoice at the first payer, and returns a request to pay it.
+    pub(super) async fn order_at_peer(&self) -> Order {
+        let request = rpc::Invoice { value: 3_000, ..Default::default() };
+        let added = self.network.payers[0].client.call("/lnrpc.Lightning/AddInvoice", request).await;
+        let rpc::CreatedInvoice { payment_request, .. } = added.unwrap();
+        Order::of(payment_request)
+    }
+
+    /// Asserts that the ledger's total is what the channel of [`Self::with_one_channel`] has gained.
+    pub(super) async fn assert_ledger_equals_channel(&self) {
+        let totals = || async {
+            let statement = self.network.muxcli("ledger statement").await;
+            let rows = statement["front_nodes"].as_array().unwrap();
+            let ledger_msat: i64 = rows.iter().map(|row| row["closing_msat"].as_i64().unwrap()).sum();
+            (ledger_msat, i64::try_from(self.balance_msat().await).unwrap() - CAPACITY / 2 * 1_000)
+        };
+        let is_equal = || async { Some(totals().await).filter(|(ledger, channel)| ledger == channel) };
+        assert!(until("the totals match", super::TIMEOUT, is_equal).await.is_ok(), "{:?}", totals().await);
+    }
+
     /// Makes the first LND front nodes paying nodes, given the address and the paying macaroon of each.
     pub(super) async fn configure(
         mut network: Network,

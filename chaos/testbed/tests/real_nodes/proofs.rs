@@ -45,7 +45,7 @@ async fn restart_replicas(network: &mut Network) {
 }
 
 /// Triggers a protective force-close. Returns when the first stage of LND's claim has one confirmation.
-async fn protective_force_close(network: &mut Network) -> (HoldInvoice, HtlcInfo) {
+pub(crate) async fn protective_force_close(network: &mut Network) -> (HoldInvoice, HtlcInfo) {
     let (held, htlc) = decided(network).await;
     assert!(network.mine_to_force_close(held.hash, htlc.incoming_expiry).await);
     network.mine(2).await;

@@ -20,12 +20,17 @@ pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProce
 
 /// Like [`start`], with another macaroon than the admin's.
 pub async fn start_with(executable: &Executable, dir: &Path, lnd: &Lnd, macaroon: &Path) -> ProxyProcess {
+    let proxy = launch(executable, dir, lnd, macaroon);
+    wait_attached(&proxy).await;
+    proxy
+}
+
+/// Like [`start_with`], without waiting.
+pub fn launch(executable: &Executable, dir: &Path, lnd: &Lnd, macaroon: &Path) -> ProxyProcess {
     let own = lnd.endpoint(macaroon);
     // The firewall's state directory is next to the configuration file, so each proxy needs its own directory.
     let dir = dir.join(lnd.name);
-    let proxy = ProxyProcess::start(executable, (&ProcessPlacement::here(), &dir), &own, 1).unwrap();
-    wait_attached(&proxy).await;
-    proxy
+    ProxyProcess::start(executable, (&ProcessPlacement::here(), &dir), &own, 1).unwrap()
 }
 
 /// Starts a proxy and waits until it has reached CLN's plugin.

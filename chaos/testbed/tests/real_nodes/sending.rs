@@ -28,7 +28,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Pays like an application, and tracks the payment at other replicas after an error. Returns `None` if the application
 /// would refund its user, and a payment without a status if it does not end.
-async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<Payment> {
+pub(crate) async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<Payment> {
     let mut answer = timeout(PATIENCE, order.send(&clients[first % clients.len()])).await;
     let started = Instant::now();
     for client in clients.iter().cycle().skip(first + 1) {
