@@ -1673,12 +1673,15 @@ pub struct FindMessageRouteRequest {
     /// BOLT 1's `sciddir_or_pubkey`: 9 or 33 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub first_node: ::prost::bytes::Bytes,
-    /// Whether the front node may connect to that node if there is no other route.
+    /// Whether the front node may use or open a connection without a channel, if there is no route over channels.
     #[prost(bool, tag = "2")]
     pub may_connect: bool,
     /// Whether an authenticated client caused the call. Strangers cannot use up the rate limit of such calls.
     #[prost(bool, tag = "3")]
     pub is_for_client: bool,
+    /// Whether that node is the message's recipient. Any connection to it is then preferred to a route over relays.
+    #[prost(bool, tag = "4")]
+    pub is_recipient: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindMessageRouteResponse {
@@ -1840,7 +1843,7 @@ pub mod onion_message_service_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
-        /// Gives the front node a message whose first hop is that node. Fails with UNAVAILABLE without a connection to the node,
+        /// Gives the front node a message whose first hop is that node. Fails with UNAVAILABLE if the node does not pass it on,
         /// and with RESOURCE_EXHAUSTED above the node's rate limit.
         pub async fn send_message(
             &mut self,
@@ -1896,7 +1899,7 @@ pub mod onion_message_service_server {
             tonic::Response<super::FindMessageRouteResponse>,
             tonic::Status,
         >;
-        /// Gives the front node a message whose first hop is that node. Fails with UNAVAILABLE without a connection to the node,
+        /// Gives the front node a message whose first hop is that node. Fails with UNAVAILABLE if the node does not pass it on,
         /// and with RESOURCE_EXHAUSTED above the node's rate limit.
         async fn send_message(
             &self,

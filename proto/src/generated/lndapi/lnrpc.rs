@@ -668,6 +668,54 @@ pub mod peer {
         }
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerEventSubscription {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerEvent {
+    #[prost(string, tag = "1")]
+    pub pub_key: ::prost::alloc::string::String,
+    #[prost(enumeration = "peer_event::EventType", tag = "2")]
+    pub r#type: i32,
+}
+/// Nested message and enum types in `PeerEvent`.
+pub mod peer_event {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum EventType {
+        PeerOnline = 0,
+        PeerOffline = 1,
+    }
+    impl EventType {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::PeerOnline => "PEER_ONLINE",
+                Self::PeerOffline => "PEER_OFFLINE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PEER_ONLINE" => Some(Self::PeerOnline),
+                "PEER_OFFLINE" => Some(Self::PeerOffline),
+                _ => None,
+            }
+        }
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimestampedError {
     #[prost(uint64, tag = "1")]
@@ -2250,6 +2298,78 @@ pub struct VerifyMessageResponse {
     pub valid: bool,
     #[prost(string, tag = "2")]
     pub pubkey: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChannelBackupSubscription {}
+/// Replicas never send this message, so LND's fields are left out.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChanBackupSnapshot {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueryRoutesRequest {
+    /// The payee's public key, in hex.
+    #[prost(string, tag = "1")]
+    pub pub_key: ::prost::alloc::string::String,
+    #[prost(int64, tag = "2")]
+    pub amt: i64,
+    #[prost(int64, tag = "12")]
+    pub amt_msat: i64,
+    #[prost(int32, tag = "4")]
+    pub final_cltv_delta: i32,
+    /// The default is 100 % up to 1,000 sat, and 5 % above. An application's budget can lower the limit.
+    #[prost(message, optional, tag = "5")]
+    pub fee_limit: ::core::option::Option<FeeLimit>,
+    #[prost(uint32, tag = "11")]
+    pub cltv_limit: u32,
+    #[prost(message, repeated, tag = "16")]
+    pub route_hints: ::prost::alloc::vec::Vec<RouteHint>,
+    #[prost(message, repeated, tag = "19")]
+    pub blinded_payment_paths: ::prost::alloc::vec::Vec<BlindedPaymentPath>,
+    /// A request with one of these six restrictions is refused, and so is one with another node as its source.
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub ignored_nodes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "7")]
+    pub ignored_edges: ::prost::alloc::vec::Vec<EdgeLocator>,
+    #[prost(message, repeated, tag = "10")]
+    pub ignored_pairs: ::prost::alloc::vec::Vec<NodePair>,
+    #[prost(uint64, tag = "14")]
+    pub outgoing_chan_id: u64,
+    #[prost(uint64, repeated, tag = "20")]
+    pub outgoing_chan_ids: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bytes = "bytes", tag = "15")]
+    pub last_hop_pubkey: ::prost::bytes::Bytes,
+    #[prost(string, tag = "8")]
+    pub source_pub_key: ::prost::alloc::string::String,
+    /// These four fields are ignored. The search always uses the paying node's mission control.
+    #[prost(bool, tag = "9")]
+    pub use_mission_control: bool,
+    #[prost(map = "uint64, bytes", tag = "13")]
+    pub dest_custom_records: ::std::collections::HashMap<u64, ::prost::bytes::Bytes>,
+    #[prost(enumeration = "FeatureBit", repeated, tag = "17")]
+    pub dest_features: ::prost::alloc::vec::Vec<i32>,
+    #[prost(double, tag = "18")]
+    pub time_pref: f64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodePair {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub to: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EdgeLocator {
+    #[prost(uint64, tag = "1")]
+    pub channel_id: u64,
+    #[prost(bool, tag = "2")]
+    pub direction_reverse: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueryRoutesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub routes: ::prost::alloc::vec::Vec<Route>,
+    /// Never set, because the paying node does not report it.
+    #[prost(double, tag = "2")]
+    pub success_prob: f64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

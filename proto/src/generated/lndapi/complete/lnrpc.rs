@@ -179,6 +179,65 @@ pub mod lightning_server {
             tonic::Response<crate::lndapi::lnrpc::ListPeersResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the SubscribePeerEvents method.
+        type SubscribePeerEventsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<
+                    crate::lndapi::lnrpc::PeerEvent,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the changes of the peers that ListPeers returns, a few seconds after they happen.
+        async fn subscribe_peer_events(
+            &self,
+            request: tonic::Request<crate::lndapi::lnrpc::PeerEventSubscription>,
+        ) -> std::result::Result<
+            tonic::Response<Self::SubscribePeerEventsStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the SubscribeChannelBackups method.
+        type SubscribeChannelBackupsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<
+                    crate::lndapi::lnrpc::ChanBackupSnapshot,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Stays open without messages for an application, because the virtual node has no channels. Refuses other callers.
+        async fn subscribe_channel_backups(
+            &self,
+            request: tonic::Request<crate::lndapi::lnrpc::ChannelBackupSubscription>,
+        ) -> std::result::Result<
+            tonic::Response<Self::SubscribeChannelBackupsStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the SubscribeTransactions method.
+        type SubscribeTransactionsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<
+                    crate::lndapi::lnrpc::Transaction,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Stays open without messages: the cluster has no on-chain wallet.
+        async fn subscribe_transactions(
+            &self,
+            request: tonic::Request<crate::lndapi::lnrpc::GetTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::SubscribeTransactionsStream>,
+            tonic::Status,
+        >;
+        /// Returns the totals of a route that a paying node found, without its hops. The time lock is an upper bound.
+        async fn query_routes(
+            &self,
+            request: tonic::Request<crate::lndapi::lnrpc::QueryRoutesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::lndapi::lnrpc::QueryRoutesResponse>,
+            tonic::Status,
+        >;
         /// Returns the fee policies of the front nodes' channels, and the total fees that the front nodes earned.
         async fn fee_report(
             &self,
@@ -495,6 +554,30 @@ pub mod lightning_server {
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
                     crate::rpc::IncomingCall::new(req, encodings, limits)
                         .unary(&self.inner, |service, request| T::list_peers(service, request))
+                }
+                "/lnrpc.Lightning/SubscribePeerEvents" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::subscribe_peer_events(service, request))
+                }
+                "/lnrpc.Lightning/SubscribeChannelBackups" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::subscribe_channel_backups(service, request))
+                }
+                "/lnrpc.Lightning/SubscribeTransactions" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::subscribe_transactions(service, request))
+                }
+                "/lnrpc.Lightning/QueryRoutes" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::query_routes(service, request))
                 }
                 "/lnrpc.Lightning/FeeReport" => {
                     let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
