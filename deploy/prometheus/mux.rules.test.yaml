@@ -306,6 +306,25 @@ tests:
               summary: "lnd-1: HTLCs are failing or waiting because the proxy is disconnected from LND"
               runbook_url: deploy/runbooks/MuxProxyAway.md
 
+  - name: a single LND that waits to start raises an alert, unless it is in maintenance
+    interval: 1m
+    input_series:
+      - {series: 'mux_proxy_seat_held{job="lnd",instance="lnd-0"}', values: '0x20'}
+      - {series: 'mux_proxy_lnd_waiting{job="lnd",instance="lnd-0"}', values: '1x20'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxNodeInMaintenance",node="alice",cause="behind_proxy"}', values: '1x9 stale'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxProxyAway",node="alice",what="LND"}', values: '_x10 1x10'}
+      # Another node's proxy excuses this one, so only the replicas report the outage.
+      - {series: 'mux_proxy_seat_held{job="lnd",instance="lnd-1"}', values: '_x10 1x10'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: MuxProxyAway}
+      - eval_time: 13m
+        alertname: MuxProxyAway
+        exp_alerts:
+          - exp_labels: {job: mux, node: alice, what: LND, severity: critical}
+            exp_annotations:
+              summary: "alice: HTLCs are failing or waiting because the proxy is disconnected from LND"
+              runbook_url: deploy/runbooks/MuxProxyAway.md
+
   - name: standby proxies
     interval: 1m
     input_series:

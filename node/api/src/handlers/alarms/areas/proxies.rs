@@ -23,7 +23,7 @@ entries! {
             "",
             r#"label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
             unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on () mux_proxy_seat_held == 1)
-            unless on () count(mux_proxy_seat_held == 0 unless mux_proxy_lnd_waiting == 1)
+            unless on () (count(mux_proxy_seat_held == 0 unless mux_proxy_lnd_waiting == 1) or vector(0))
             <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}))
             or mux_proxy_htlcs > 0 and mux_proxy_clients == 0"#,
         );
