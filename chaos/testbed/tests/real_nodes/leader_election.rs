@@ -1,6 +1,6 @@
 //! One front node as two LND instances that share a Postgres database and elect their leader in etcd. Each has a proxy.
 
-use super::payouts::{Payouts, append, paid, payments, succeeded};
+use super::payouts::{Payouts, append, paid, payments};
 use super::{
     Backend, BackgroundPayments, HoldInvoice, Lnd, Network, PAYER, Payee, Payment, free_ports, on_path,
     proxy, wait_until,
@@ -75,7 +75,8 @@ async fn no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby(backen
 
     setup.network.step("the leader holds a hold invoice, and is killed under incoming and outgoing payments");
     let held = HoldInvoice::accepted(&setup.network, Payee::Cluster, 0, 1).await;
-    let mut sent = vec![pay_out(&clients, 0, first).await];
+    // Each replica finds the leader by itself, and refuses to pay until then.
+    let mut sent = vec![wait_until("the leader pays", || pay_out(&clients, 0, first)).await];
     let incoming = BackgroundPayments::start(&setup.network);
     incoming.wait_for_more(MEANWHILE).await;
     let outgoing = join_all(burst.iter().enumerate().map(|(at, order)| pay_out(&clients, at, order)));
@@ -83,7 +84,7 @@ async fn no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby(backen
         incoming.wait_for_more(2).await;
         fail_over(&mut setup.network, &mut standby).await;
     });
-    sent.extend(tokio::join!(outgoing, failover).0);
+    sent.extend(tokio::join!(outgoing, failover).0.into_iter().flatten());
     let (network, mut received) = (&setup.network, incoming.stop().await);
 
     network.step("the new leader collects the hold invoice, receives and pays");
@@ -95,12 +96,11 @@ async fn no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby(backen
     let after = incoming.stop().await;
     assert!(after.iter().all(Payment::succeeded), "{after:?}");
     received.extend(after);
-    sent.push(pay_out(&clients, 0, last).await);
-    assert!([0, sent.len() - 1].iter().all(|at| sent[*at].as_ref().is_some_and(succeeded)), "{sent:?}");
+    sent.push(wait_until("the new leader pays", || pay_out(&clients, 0, last)).await);
 
     network.step("the payer, the application, LND and the ledger agree");
     network.agree(&received).await;
-    let reported = paid(sent.into_iter().flatten());
+    let reported = paid(sent);
     assert_eq!(paid(payments(&network.fronts[0].client).await), reported);
     assert_eq!(paid(payments(&clients[0]).await), reported);
     setup.assert_ledger_equals_channel().await;
