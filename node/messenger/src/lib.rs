@@ -2,7 +2,7 @@
 //!
 //! * `messenger` serves the replicas' calls, and starts a `transport` when the first one attaches.
 //! * `queue` decides which replica gets each message, and `pace` limits rates. Both are pure.
-//! * `upkeep` connects to a [`node`], and tests that it relays both ways. `lnd` is such a node, reached as a BOLT 8 [`peer`].
+//! * `upkeep` connects to a [`node`], and sends probe requests through it. `lnd` is such a node, reached as a BOLT 8 [`peer`].
 //! * [`routes`] finds the nodes that relay a message to the start of a blinded path.
 
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]

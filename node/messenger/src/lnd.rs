@@ -80,6 +80,7 @@ impl MessageNode for LndNode {
             peer,
             senders: Senders::new(node_id, self.address.clone(), &self.sender_keys, transport_id, receipts),
             node_id,
+            transport_id,
             address: self.address.clone(),
             stranger_key: self.stranger_key,
         }))
@@ -90,6 +91,7 @@ struct LndConnection {
     peer: Peer,
     senders: Senders,
     node_id: PublicKey,
+    transport_id: PublicKey,
     address: String,
     stranger_key: SecretKey,
 }
@@ -102,6 +104,14 @@ impl MessageConnection for LndConnection {
 
     async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem> {
         self.senders.send(&message, &self.peer).await
+    }
+
+    async fn probe_peer(&self) -> Result<PublicKey, NodeProblem> {
+        Ok(self.transport_id)
+    }
+
+    async fn send_as_peer(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        self.send(message).await
     }
 
     async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem> {

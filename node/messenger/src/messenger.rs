@@ -13,7 +13,7 @@ use mux_proto::mux::proxy::v1::{
     exchange_response,
 };
 use muxd_common::task;
-use muxd_offers::message::OnionMessage;
+use muxd_offers::message::{MessagePath, OnionMessage};
 use parking_lot::Mutex;
 use secp256k1::{PublicKey, SecretKey};
 use std::future::ready;
@@ -65,10 +65,11 @@ impl Messenger {
     ) -> Result<ExchangeStream, Status> {
         let mut requests = requests.boxed();
         let first = timeout(ATTACH_TIMEOUT, requests.next()).await.ok().flatten().transpose()?;
-        let transport = self.transport_for(keys_of(first)?)?;
+        let (keys, request_path) = read_attach(first)?;
+        let transport = self.transport_for(keys)?;
         // The id is random, so that one from an earlier process names no other replica's call.
         let id = ExchangeId(rand::random_range(1..=u64::MAX));
-        let messages = ReceiverStream::new(transport.attach(id)?);
+        let messages = ReceiverStream::new(transport.attach(id, request_path)?);
         let statuses = WatchStream::new(transport.status.subscribe()).filter_map(ready).map(move |status| {
             exchange_response::Kind::Status(MessageTransportStatus { exchange_id: id.0, ..status })
         });
@@ -145,13 +146,14 @@ impl Drop for Attachment {
     }
 }
 
-fn keys_of(first: Option<ExchangeRequest>) -> Result<TransportKeys, Status> {
+fn read_attach(first: Option<ExchangeRequest>) -> Result<(TransportKeys, Option<MessagePath>), Status> {
     let Some(exchange_request::Kind::Attach(given)) = first.and_then(|request| request.kind) else {
         return Err(Status::invalid_argument("the first message of Exchange must be attach"));
     };
     let transport = SecretKey::from_slice(&given.transport_key)
         .map_err(|_| Status::invalid_argument("transport_key is not a private key"))?;
-    Ok(TransportKeys { transport, request_path: public_key("request_path_key", &given.request_path_key)? })
+    let request_path = public_key("request_path_key", &given.request_path_key)?;
+    Ok((TransportKeys { transport, request_path }, MessagePath::decode(&given.request_path)))
 }
 
 fn public_key(field: &str, bytes: &[u8]) -> Result<PublicKey, Status> {

@@ -31,10 +31,17 @@ pub trait MessageConnection: Send + Sync {
     /// does not read its connection must not delay other messages.
     async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem>;
 
-    /// Gives the node the self-test's probe, as a payer without a channel would.
+    /// Returns the key of the proxy's peer that gets the replies to probe requests, and passes them to the inbox. Fails
+    /// if the proxy cannot be a peer of the node.
+    async fn probe_peer(&self) -> Result<PublicKey, NodeProblem>;
+
+    /// Gives the node a probe request as a peer's message. Call [`Self::probe_peer`] first.
+    async fn send_as_peer(&self, message: OnionMessage) -> Result<(), NodeProblem>;
+
+    /// Gives the node an empty probe for the transport key, as a payer without a channel would.
     async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem>;
 
-    /// Returns whether the probe arrives in the inbox. If not, the result of [`Self::send_as_stranger`] is the whole test.
+    /// Returns whether that probe arrives in the inbox. If not, only the result of [`Self::send_as_stranger`] counts.
     fn returns_probe(&self) -> bool {
         true
     }

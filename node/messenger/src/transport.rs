@@ -6,7 +6,7 @@ use crate::queue::{DropReason, ExchangeId, Output, Queue};
 use metrics::{counter, gauge};
 use mux_proto::mux::proxy::v1::exchange_response::Kind;
 use mux_proto::mux::proxy::v1::{MessageTransportStatus, QueuedMessage};
-use muxd_offers::message::OnionMessage;
+use muxd_offers::message::{MessagePath, OnionMessage};
 use parking_lot::Mutex;
 use secp256k1::{PublicKey, SecretKey};
 use std::collections::BTreeMap;
@@ -37,9 +37,10 @@ pub(crate) struct TransportKeys {
 pub(crate) struct Transport {
     pub(crate) keys: TransportKeys,
     pub(crate) stop: CancellationToken,
-    /// `None` until the first check has ended.
+    /// `None` until the first check has ended, and while no replica is there to answer a probe.
     pub(crate) status: watch::Sender<Option<MessageTransportStatus>>,
     started_at: Instant,
+    attached: Notify,
     detached: Notify,
     state: Mutex<State>,
 }
@@ -47,6 +48,8 @@ pub(crate) struct Transport {
 struct State {
     queue: Queue,
     streams: BTreeMap<ExchangeId, mpsc::Sender<Kind>>,
+    /// The offers' path, from each attached replica that answers probe requests.
+    request_paths: BTreeMap<ExchangeId, MessagePath>,
     detached_at: Instant,
     connection: Option<Arc<dyn MessageConnection>>,
     /// Outlives a connection, as the node's own limit may.
@@ -60,22 +63,32 @@ impl Transport {
         let state = Mutex::new(State {
             queue: Queue::new(keys.request_path),
             streams: BTreeMap::new(),
+            request_paths: BTreeMap::new(),
             detached_at: started_at,
             connection: None,
             pace: None,
             probe: None,
         });
-        Self { keys, stop, status: watch::Sender::new(None), started_at, detached: Notify::new(), state }
+        let (attached, detached) = (Notify::new(), Notify::new());
+        Self { keys, stop, status: watch::Sender::new(None), started_at, attached, detached, state }
     }
 
-    pub(crate) fn attach(&self, exchange: ExchangeId) -> Result<mpsc::Receiver<Kind>, Status> {
+    pub(crate) fn attach(
+        &self,
+        exchange: ExchangeId,
+        request_path: Option<MessagePath>,
+    ) -> Result<mpsc::Receiver<Kind>, Status> {
         let mut state = self.state.lock();
         if state.streams.len() >= EXCHANGES_MAX {
             return Err(Status::resource_exhausted(format!("{EXCHANGES_MAX} replicas are already attached")));
         }
         let (stream, messages) = mpsc::channel(STREAM_MESSAGES_MAX);
         state.streams.insert(exchange, stream);
+        if let Some(path) = request_path {
+            state.request_paths.insert(exchange, path);
+        }
         state.queue.attach(exchange);
+        self.attached.notify_one();
         Ok(messages)
     }
 
@@ -83,12 +96,29 @@ impl Transport {
         self.update(|queue, _| queue.detach(exchange));
         let mut state = self.state.lock();
         state.streams.remove(&exchange);
+        state.request_paths.remove(&exchange);
         state.detached_at = Instant::now();
         self.detached.notify_one();
     }
 
     pub(crate) fn has_replicas(&self) -> bool {
         !self.state.lock().streams.is_empty()
+    }
+
+    /// Waits until a replica is attached. That replica then gets the result of a new test, not an outdated one.
+    pub(crate) async fn wait_for_replica(&self) {
+        while !self.has_replicas() {
+            self.status.send_replace(None);
+            gauge!("mux_proxy_onion_transport_up").set(0.0);
+            self.attached.notified().await;
+        }
+    }
+
+    /// Returns the offers' path, unless a replica is attached that would take a probe request for an invalid request.
+    pub(crate) fn path_to_probe(&self) -> Option<MessagePath> {
+        let state = self.state.lock();
+        let is_unanimous = state.request_paths.len() == state.streams.len();
+        state.request_paths.values().next().filter(|_| is_unanimous).cloned()
     }
 
     pub(crate) fn set_connection(&self, connection: Option<Arc<dyn MessageConnection>>) {

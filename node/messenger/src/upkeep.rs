@@ -1,4 +1,7 @@
-//! Keeps a transport connected to its node, and tests that the node relays messages in both directions.
+//! Keeps a transport connected to its node, and tests the path of its offers.
+//!
+//! A *probe request* enters the node from a peer, on the offers' path. It waits in the queue like any request, and a replica
+//! answers it with `SendMessage`. The path works if the node passes that reply to the proxy's peer.
 
 use crate::node::{MessageConnection, MessageNode, NodeProblem};
 use crate::transport::{Transport, report_queue_size};
@@ -6,6 +9,7 @@ use futures::future::BoxFuture;
 use metrics::gauge;
 use mux_proto::mux::proxy::v1::MessageTransportStatus;
 use muxd_offers::message::{OnionMessage, probe};
+use muxd_offers::transport::probe_request;
 use secp256k1::SECP256K1;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,7 +25,7 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(3);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The interval between self-tests, and the time for the tries of one probe. They bound the age of a reported success.
+/// The interval between self-tests, and the time for the tries of a stranger's probe.
 const TEST_INTERVAL: Duration = Duration::from_secs(15);
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,18 +36,24 @@ const TESTS_PER_FULL_TEST: usize = 20;
 const PROBES: usize = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The time for sending a probe request, and again for its reply. The tries together outlast an election.
+const TRIP_TIMEOUT: Duration = Duration::from_secs(3);
+
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(3);
 
 const TOO_SLOW: &str = "the node was too slow to relay the proxy's test message: check its load";
-const LOST: &str = "the node took the proxy's test message, but did not relay it: check its load and its log";
+const UNANSWERED: &str = "the proxy's test request got no reply through the node: check that the cluster has a quorum, \
+    the node's load and log, and mux_proxy_onion_messages_total for a flood of requests";
+const OLD_REPLICA: &str = "a replica is older than 0.9.0: finish the upgrade";
 
-/// How a probe reaches the node.
-#[derive(Clone, Copy)]
-enum Origin {
-    /// On a new connection, as a payer's request does.
-    Stranger,
-    /// As a reply does. The node then delivers it as it delivers a request.
-    Cluster,
+/// What became of a probe request.
+enum Trip {
+    Completed,
+    /// The proxy cannot send one, for a reason that does not affect payers.
+    Unchecked(NodeProblem),
+    /// The node does not take or relay messages.
+    Blocked(NodeProblem),
+    Unanswered,
 }
 
 /// Asks the node what keeps some payers from reaching it.
@@ -80,7 +90,7 @@ impl Upkeep {
                 Ok(connection) => self.use_until_closed(connection.into()).await,
                 Err(problem) => problem,
             };
-            self.report(problem.0, Vec::new());
+            self.report(Trip::Blocked(problem), Vec::new());
             if started_at.elapsed() >= STABLE_AFTER {
                 delay = RETRY_MIN;
             }
@@ -101,8 +111,9 @@ impl Upkeep {
 
     async fn keep_checking(&self, connection: &dyn MessageConnection) -> Infallible {
         loop {
+            self.transport.wait_for_replica().await;
             let (for_stranger, warnings) = tokio::join!(
-                self.relays(connection, Origin::Stranger),
+                self.relays_for_stranger(connection),
                 timeout(WARNINGS_TIMEOUT, (self.warnings)())
             );
             let tests = if for_stranger == Ok(true) && warnings.is_ok() { TESTS_PER_FULL_TEST } else { 1 };
@@ -113,40 +124,76 @@ impl Upkeep {
                 ]
             });
             for _ in 0..tests {
-                let problem = match for_stranger {
-                    Ok(false) => connection.silence_advice(),
-                    _ => self.round_trip_problem(connection).await,
+                let trip = match &for_stranger {
+                    Ok(false) => Trip::Blocked(NodeProblem(connection.silence_advice())),
+                    Err(problem) if !connection.returns_probe() => Trip::Blocked(problem.clone()),
+                    _ => Box::pin(self.test_trip(connection)).await,
                 };
-                let works = problem.is_empty();
+                if !self.transport.has_replicas() {
+                    break;
+                }
+                let (is_blocked, is_unanswered) =
+                    (matches!(trip, Trip::Blocked(_)), matches!(trip, Trip::Unanswered));
                 // A node that refuses new peers still relays for those that it has.
-                if works && let Err(refusal) = &for_stranger {
+                if !is_blocked && let Err(refusal) = &for_stranger {
                     warnings.push(refusal.0.clone());
                 }
-                self.report(problem, warnings.clone());
-                sleep(TEST_INTERVAL).await;
-                if !works {
+                self.report(trip, warnings.clone());
+                // Without a pause, a probe request is waiting when a replica takes requests again.
+                if !is_unanswered {
+                    sleep(TEST_INTERVAL).await;
+                }
+                if is_blocked || is_unanswered {
                     break;
                 }
             }
         }
     }
 
-    /// Returns why a message does not travel through the node and back, or an empty text if it does.
-    async fn round_trip_problem(&self, connection: &dyn MessageConnection) -> String {
-        let origin = if connection.returns_probe() { Origin::Cluster } else { Origin::Stranger };
-        match self.relays(connection, origin).await {
-            Ok(true) => String::new(),
-            Ok(false) => LOST.to_owned(),
-            Err(problem) => problem.0,
+    async fn test_trip(&self, connection: &dyn MessageConnection) -> Trip {
+        let mut trip = Trip::Unanswered;
+        for _ in 0..PROBES {
+            trip = self.send_probe_request(connection).await;
+            if matches!(trip, Trip::Completed | Trip::Unchecked(_)) {
+                break;
+            }
+        }
+        trip
+    }
+
+    async fn send_probe_request(&self, connection: &dyn MessageConnection) -> Trip {
+        let Some(path) = self.transport.path_to_probe() else {
+            return Trip::Unchecked(NodeProblem(OLD_REPLICA.to_owned()));
+        };
+        let peer = match connection.probe_peer().await {
+            Ok(peer) => peer,
+            Err(problem) => return Trip::Unchecked(problem),
+        };
+        let front = connection.node_id();
+        let built = probe_request(&self.transport.keys.transport, &path, &front, &peer, &mut rand::rng());
+        let Ok((request, path_key)) = built else {
+            return Trip::Blocked(NodeProblem(format!(
+                "the proxy serves the node {front}, at which the offers' path does not start: correct the front node's endpoint"
+            )));
+        };
+        let replied = self.transport.expect_probe(path_key);
+        match timeout(TRIP_TIMEOUT, connection.send_as_peer(request)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(problem)) => return Trip::Blocked(problem),
+            Err(_) => return Trip::Blocked(NodeProblem(TOO_SLOW.to_owned())),
+        }
+        match timeout(TRIP_TIMEOUT, replied).await {
+            Ok(Ok(())) => Trip::Completed,
+            _ => Trip::Unanswered,
         }
     }
 
-    /// Returns whether a probe arrives, or why the last one could not be sent.
-    async fn relays(&self, connection: &dyn MessageConnection, origin: Origin) -> Result<bool, NodeProblem> {
+    /// Returns whether a stranger's probe arrives, or why the last one could not be sent.
+    async fn relays_for_stranger(&self, connection: &dyn MessageConnection) -> Result<bool, NodeProblem> {
         let tries = Box::pin(async {
             let mut result = Ok(false);
             for _ in 0..PROBES {
-                result = self.send_probe(connection, origin).await;
+                result = self.send_probe(connection).await;
                 if result == Ok(true) {
                     break;
                 }
@@ -156,33 +203,37 @@ impl Upkeep {
         timeout(TEST_TIMEOUT, tries).await.unwrap_or_else(|_| Err(NodeProblem(TOO_SLOW.to_owned())))
     }
 
-    async fn send_probe(
-        &self,
-        connection: &dyn MessageConnection,
-        origin: Origin,
-    ) -> Result<bool, NodeProblem> {
+    async fn send_probe(&self, connection: &dyn MessageConnection) -> Result<bool, NodeProblem> {
         let transport_id = self.transport.keys.transport.public_key(SECP256K1);
         let (message, path_key) = probe(&connection.node_id(), &transport_id, &mut rand::rng());
         let arrived = self.transport.expect_probe(path_key);
-        match origin {
-            Origin::Stranger => connection.send_as_stranger(message).await?,
-            Origin::Cluster => connection.send(message).await?,
-        }
+        connection.send_as_stranger(message).await?;
         Ok(!connection.returns_probe() || matches!(timeout(PROBE_TIMEOUT, arrived).await, Ok(Ok(()))))
     }
 
-    fn report(&self, problem: String, warnings: Vec<String>) {
-        gauge!("mux_proxy_onion_transport_up").set(if problem.is_empty() { 1.0 } else { 0.0 });
-        let status = MessageTransportStatus { problem, warnings, exchange_id: 0 };
+    fn report(&self, trip: Trip, mut warnings: Vec<String>) {
+        let (problem, trip_problem) = match trip {
+            Trip::Completed => (String::new(), ""),
+            Trip::Unchecked(why) => {
+                warnings.push(format!("the trip of a request and its reply is unchecked, because {why}"));
+                (String::new(), "")
+            }
+            Trip::Blocked(problem) => (problem.0, ""),
+            Trip::Unanswered => (String::new(), UNANSWERED),
+        };
+        let failure = format!("{problem}{trip_problem}");
+        gauge!("mux_proxy_onion_transport_up").set(if failure.is_empty() { 1.0 } else { 0.0 });
+        let trip_problem = Some(trip_problem.to_owned());
+        let status = MessageTransportStatus { problem, warnings, exchange_id: 0, trip_problem };
         if self.transport.status.borrow().as_ref() == Some(&status) {
             return;
         }
-        match status.problem.as_str() {
+        match failure.as_str() {
             "" => tracing::info!("the node relays onion messages for offers"),
             problem => tracing::warn!(problem, "offers do not work through this node"),
         }
         for warning in &status.warnings {
-            tracing::warn!(%warning, "some payers cannot use offers through this node");
+            tracing::warn!(%warning, "some payers may be unable to use offers through this node");
         }
         self.transport.status.send_replace(Some(status));
     }

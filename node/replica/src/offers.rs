@@ -170,8 +170,9 @@ impl OfferMessenger {
         self.read(|state| state.front_nodes().map(|front| front.node).collect())
     }
 
+    /// Returns the nodes that can send. A flood of requests, which makes a path fail, does not exclude its node.
     fn working_nodes(&self) -> Vec<NodePubkey> {
-        self.paths.borrow().iter().filter(|(_, path)| path.works()).map(|(node, _)| *node).collect()
+        self.paths.borrow().iter().filter(|(_, path)| path.relays).map(|(node, _)| *node).collect()
     }
 
     fn alias(&self, node: &NodePubkey) -> String {

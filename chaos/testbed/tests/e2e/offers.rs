@@ -92,6 +92,7 @@ impl Shop {
         let add = ["offer", "add", "100sat", "--description", "Tea", "--max-quantity", "5"];
         let added = world.json(0, &[&add[..], flags].concat()).await;
         assert_eq!(added["paths"].as_array().unwrap().len(), 2, "{added}");
+        assert!(!added.to_string().contains("unchecked"), "{added}");
         let wallet = OfferWallet::connect(&world.cluster.lnds[ALICE]).await.unwrap();
         Self { world, wallet, id: text(&added["id"]).to_owned(), offer: text(&added["offer"]).to_owned() }
     }

@@ -25,6 +25,11 @@ async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
     let mut net = OfferNetwork::start_with(backend, true).await;
     let (before_msat, offer) = (net.fronts_balance_msat().await, net.open_offer(&[]).await);
     assert_eq!(offer.paths.len(), 2, "{offer:?}");
+    net.wait_offer("a probe request has made the whole trip through the LND and the CLN", &offer, |seen| {
+        let is_unchecked = |warning: &String| warning.contains("unchecked");
+        seen.paths.iter().all(|path| path.problem.is_empty() && !path.warnings.iter().any(is_unchecked))
+    })
+    .await;
     receiving::in_parts(&net, &offer).await;
     net.network.step(&format!("these payments had the paths {}", net.network.muxcli("hints").await));
     for front in ["alice", "carol"] {

@@ -1,4 +1,6 @@
 //! Carries onion messages over a connection to the plugin that carries no HTLCs.
+//!
+//! CLN never returns an injected message, so probe requests come from a peer of the proxy's own.
 
 use super::ClnNet;
 use super::client::{PluginClient, PluginMessages, lost};
@@ -7,11 +9,17 @@ use crate::protocol::{NOT_PERMITTED, RECEIVE_METHOD};
 use async_trait::async_trait;
 use muxd_common::task;
 use muxd_messenger::node::{MessageConnection, MessageNode, NodeProblem};
+use muxd_messenger::peer::Peer;
 use muxd_offers::message::OnionMessage;
 use secp256k1::{PublicKey, SECP256K1, SecretKey};
+use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tonic::Status;
 
 /// The type of `onion_message` in BOLT 4.
@@ -26,9 +34,49 @@ const UNKNOWN_PEER: &str = "unknown next peer";
 const OLD_PLUGIN: &str =
     "this mux-cln-plugin carries no onion messages: install version 0.8.0 or later, and restart lightningd";
 
+const NO_PORT: &str = "the proxy cannot connect to Core Lightning as a peer: add a bind-addr that the proxy can reach, \
+    such as 127.0.0.1:9735";
+const PEER_CLOSED: &str = "Core Lightning has closed the proxy's peer connection: check that no plugin refuses peers without a channel";
+
+/// CLN is on the proxy's host, and `muxcli offer add` waits for the connection.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A part of the result of `getinfo`.
+#[derive(Deserialize)]
+struct Listeners {
+    #[serde(default)]
+    binding: Vec<Binding>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Binding {
+    #[serde(rename = "type")]
+    kind: String,
+    address: String,
+    port: u16,
+}
+
+impl Binding {
+    /// Returns where to connect, unless this is a WebSocket, a Unix socket or a Tor service.
+    fn tcp_address(self) -> Option<String> {
+        let loopback: IpAddr = match self.kind.as_str() {
+            "ipv4" => Ipv4Addr::LOCALHOST.into(),
+            "ipv6" => Ipv6Addr::LOCALHOST.into(),
+            _ => return None,
+        };
+        let ip: IpAddr = self.address.parse().ok()?;
+        Some(SocketAddr::new(if ip.is_unspecified() { loopback } else { ip }, self.port).to_string())
+    }
+}
+
 struct ClnConnection {
     plugin: PluginClient,
     node: PublicKey,
+    /// Sends the probe requests, and gets their replies.
+    peer: Peer,
+    peer_id: PublicKey,
+    was_peer_connected: AtomicBool,
 }
 
 #[async_trait]
@@ -41,10 +89,18 @@ impl MessageNode for ClnNet {
         let (plugin, messages, info) = explained(self.0.open()).await?;
         let node = PublicKey::from_slice(&info.id.0)
             .map_err(|_| NodeProblem("Core Lightning reports an invalid node id".to_owned()))?;
-        task::spawn(receive(messages, inbox));
+        task::spawn(receive(messages, inbox.clone()));
         let params = json!({ "id": transport_key.public_key(SECP256K1).to_string() });
         explained(plugin.call::<IgnoredAny>(RECEIVE_METHOD, params)).await?;
-        Ok(Box::new(ClnConnection { plugin, node }))
+        let (key, peer_id) = SECP256K1.generate_keypair(&mut secp256k1::rand::thread_rng());
+        let peer = Peer::new(key, move |_, message| drop(inbox.try_send(message)));
+        Ok(Box::new(ClnConnection {
+            plugin,
+            node,
+            peer,
+            peer_id,
+            was_peer_connected: AtomicBool::new(false),
+        }))
     }
 }
 
@@ -58,6 +114,30 @@ impl MessageConnection for ClnConnection {
         let params =
             json!({ "path_key": message.path_key.to_string(), "message": hex::encode(message.packet) });
         explained(self.plugin.call::<IgnoredAny>("injectonionmessage", params)).await.map(drop)
+    }
+
+    async fn probe_peer(&self) -> Result<PublicKey, NodeProblem> {
+        if self.peer.nodes().contains(&self.node) {
+            return Ok(self.peer_id);
+        }
+        // If a plugin disconnects every new peer, a lost probe says nothing about payers.
+        if self.was_peer_connected.swap(false, Ordering::Relaxed) {
+            return Err(NodeProblem(PEER_CLOSED.to_owned()));
+        }
+        let Listeners { binding } = explained(self.plugin.call::<Listeners>("getinfo", json!({}))).await?;
+        for address in binding.into_iter().filter_map(Binding::tcp_address) {
+            if matches!(timeout(PEER_TIMEOUT, self.peer.connect(self.node, &address)).await, Ok(Ok(()))) {
+                self.was_peer_connected.store(true, Ordering::Relaxed);
+                return Ok(self.peer_id);
+            }
+        }
+        Err(NodeProblem(NO_PORT.to_owned()))
+    }
+
+    async fn send_as_peer(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        // The next call of `probe_peer` reports a closed connection.
+        drop(self.peer.send(self.node, &message));
+        Ok(())
     }
 
     /// CLN sends no notification for an injected message, but its error shows that it tried to forward the probe.

@@ -8,7 +8,9 @@ use async_trait::async_trait;
 use exchange_request::Kind::{Attach, Done, TakesRequests};
 use exchange_response::Kind;
 use mux_proto::mux::proxy::v1::MessageTransport;
-use muxd_lightning::blinding::Unblinder;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_offers::message::{Contents, open, relay, seal};
+use muxd_offers::transport::{probe_contents, request_path};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -36,6 +38,7 @@ struct NodeState {
     closed: CancellationToken,
     ignores_strangers: bool,
     refuses_strangers: bool,
+    has_no_port: bool,
     sending: Sending,
     /// The number of messages other than probes.
     sent: usize,
@@ -50,7 +53,8 @@ impl FakeNode {
     }
 
     fn relay(&self, probe: &OnionMessage) {
-        self.forward(Unblinder::new(&secret(NODE), &probe.path_key).next_path_key());
+        let (_, next) = relay(&secret(NODE), probe).unwrap();
+        self.0.lock().inbox.as_ref().unwrap().try_send(next).unwrap();
     }
 
     /// The test and the messenger each have one reference, and a connection is the third.
@@ -92,6 +96,15 @@ impl MessageConnection for FakeNode {
         Ok(())
     }
 
+    async fn probe_peer(&self) -> Result<PublicKey, NodeProblem> {
+        let has_no_port = self.0.lock().has_no_port;
+        if has_no_port { Err(NodeProblem("no port".into())) } else { Ok(public(TRANSPORT)) }
+    }
+
+    async fn send_as_peer(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        self.send(message).await
+    }
+
     async fn send_as_stranger(&self, probe: OnionMessage) -> Result<(), NodeProblem> {
         if self.0.lock().refuses_strangers {
             return Err(NodeProblem("full".into()));
@@ -130,6 +143,37 @@ impl Replica {
         Ok(Self { requests, responses: messenger.exchange(stream).await.map_err(|status| status.code())? })
     }
 
+    /// Attaches a replica that takes requests and answers probe requests.
+    async fn current(messenger: &Messenger) -> Self {
+        let replica = Self::open(messenger, Attach(current_transport())).await.unwrap();
+        replica.requests.try_send(TakesRequests(true)).unwrap();
+        replica
+    }
+
+    /// Answers probe requests until the next status arrives.
+    async fn answer(&mut self, messenger: &Messenger) -> MessageTransportStatus {
+        loop {
+            let request = match self.receive().await.unwrap() {
+                Kind::Status(status) => return status,
+                Kind::Request(request) => request,
+                Kind::Reply(_) => panic!("a probe's reply has reached a replica"),
+            };
+            let message = OnionMessage::try_from(request.message.unwrap()).unwrap();
+            let received = open(cluster_keys().node_secret(), &message).unwrap();
+            assert_eq!(received.contents, probe_contents(&secret(TRANSPORT)));
+            let (path, contents) = (received.reply_path.unwrap(), Contents::InvoiceError(Vec::new()));
+            let reply = seal(&[public(NODE)], &path, &contents, None, &mut rand::rng()).unwrap();
+            self.requests.send(Done(request.id)).await.unwrap();
+            // The replies to several old probes may exceed the fake node's rate limit.
+            drop(
+                messenger
+                    .send(SendMessageRequest { message: Some(reply.into()), ..Default::default() })
+                    .await,
+            );
+        }
+    }
+
+    /// Attaches a replica of 0.8.0, which gets no probe requests.
     async fn attach(messenger: &Messenger) -> (Self, MessageTransportStatus) {
         let mut replica = Self::open(messenger, attach(TRANSPORT)).await.unwrap();
         let status = replica.status().await;
@@ -154,7 +198,25 @@ impl Replica {
 
 fn attach(key: u8) -> exchange_request::Kind {
     let request_path_key = public(REQUESTS).serialize().to_vec().into();
-    Attach(MessageTransport { transport_key: vec![key; 32].into(), request_path_key })
+    Attach(MessageTransport { transport_key: vec![key; 32].into(), request_path_key, ..Default::default() })
+}
+
+fn cluster_keys() -> ClusterKeys {
+    ClusterKeys::derive(&ClusterSeed::from_bytes([7; 32]))
+}
+
+fn current_transport() -> MessageTransport {
+    let (path, path_key) = request_path(&cluster_keys(), &public(NODE));
+    MessageTransport {
+        transport_key: vec![TRANSPORT; 32].into(),
+        request_path_key: path_key.serialize().to_vec().into(),
+        request_path: path.encode().into(),
+    }
+}
+
+/// Returns the problems and the warnings, so the text is empty only after a whole trip.
+fn findings(status: MessageTransportStatus) -> String {
+    [status.problem, status.trip_problem.unwrap(), status.warnings.concat()].concat()
 }
 
 fn start() -> (FakeNode, Messenger) {
@@ -217,28 +279,63 @@ async fn the_status_reports_self_test_failures_and_connection_loss() {
     assert_eq!(replica.status().await.problem, "");
     node.0.lock().refuses_strangers = true;
     let status = replica.status().await;
-    assert_eq!((status.problem, status.warnings), (String::new(), vec!["full".to_owned()]));
+    assert_eq!((status.problem.as_str(), status.warnings[0].as_str()), ("", "full"));
     node.0.lock().closed.cancel();
     assert_eq!(replica.status().await.problem, "closed");
     assert_eq!(send(&messenger, None).await, Err(Code::Unavailable));
-    assert_eq!(replica.status().await.warnings, ["full"]);
+    assert_eq!(replica.status().await.warnings[0], "full");
     assert_eq!(node.0.lock().connects, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_delivers_requests_but_no_replies_is_reported_within_half_a_minute() {
+async fn a_node_that_stops_relaying_is_reported_within_half_a_minute() {
     let (node, messenger) = start();
-    let (mut replica, _) = Replica::attach(&messenger).await;
+    let mut replica = Replica::current(&messenger).await;
     for (sending, expected) in
-        [(Sending::Loses, "did not relay"), (Sending::Fails, "blocked"), (Sending::Hangs, "too slow")]
+        [(Sending::Loses, "no reply"), (Sending::Fails, "blocked"), (Sending::Hangs, "too slow")]
     {
+        assert_eq!(findings(replica.answer(&messenger).await), "");
         node.0.lock().sending = sending;
         let failed_at = Instant::now();
-        let problem = replica.status().await.problem;
+        let problem = findings(replica.status().await);
         assert!(problem.contains(expected) && failed_at.elapsed().as_secs() < 30, "{problem}");
         node.0.lock().sending = Sending::Works;
-        assert_eq!(replica.status().await.problem, "");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_path_works_despite_an_election_but_not_while_no_replica_answers() {
+    let ((_node, messenger), started_at) = (start(), Instant::now());
+    let mut replica = Replica::current(&messenger).await;
+    assert_eq!(findings(replica.answer(&messenger).await), "");
+    assert_eq!(started_at.elapsed().as_secs(), 0);
+    // The second test starts five seconds before this pause ends.
+    replica.requests.try_send(TakesRequests(false)).unwrap();
+    sleep(Duration::from_secs(20)).await;
+    replica.requests.try_send(TakesRequests(true)).unwrap();
+    assert!(timeout(Duration::from_secs(50), replica.answer(&messenger)).await.is_err());
+    replica.requests.try_send(TakesRequests(false)).unwrap();
+    let status = replica.status().await;
+    assert!(status.problem.is_empty() && findings(status).contains("no reply"));
+    drop(replica);
+    sleep(Duration::from_secs(60)).await;
+    let first = Replica::current(&messenger).await.answer(&messenger).await;
+    assert_eq!(findings(first), "", "a later replica got an outdated result");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_trip_is_reported_as_unchecked_with_an_old_replica_or_without_a_port_for_peers() {
+    let (node, messenger) = start();
+    let mut replica = Replica::current(&messenger).await;
+    assert_eq!(findings(replica.answer(&messenger).await), "");
+    let old = Attach(MessageTransport { request_path: Default::default(), ..current_transport() });
+    let old = Replica::open(&messenger, old).await.unwrap();
+    assert!(replica.status().await.warnings[0].contains("unchecked, because a replica is older"));
+    drop(old);
+    node.0.lock().has_no_port = true;
+    let status = replica.status().await;
+    assert!(status.warnings[0].ends_with("unchecked, because no port"));
+    assert_eq!((status.problem, status.trip_problem), (String::new(), Some(String::new())));
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,6 +10,8 @@ use mux_raft::types::{ApplicationId, Msat, NodePubkey};
 use muxd_lightning::blinding::BlindedInvoice;
 use muxd_offers::message::{Contents, MessagePath, OnionMessage, Received, open, seal};
 use muxd_offers::request::{Request, RequestError, arrived_on_offer_path, refusal};
+use muxd_offers::transport::{probe_contents, transport_key};
+use secp256k1::PublicKey;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -67,6 +69,14 @@ impl Outcome {
     }
 }
 
+/// What a message on the offers' path contains.
+enum Opened {
+    Request(Box<Request>),
+    Invalid(RequestError),
+    /// The proxy's test of the path.
+    Probe,
+}
+
 impl OfferMessenger {
     /// Answers a request that arrived through `arrival`. Runs `confirm`, unless another replica should answer instead.
     pub(super) async fn answer(
@@ -76,12 +86,18 @@ impl OfferMessenger {
         confirm: impl Future<Output = ()>,
     ) {
         let started = Instant::now();
-        let Ok(prepared) = timeout(ANSWER_TIMEOUT, Box::pin(self.prepare(request))).await else {
+        let Ok(prepared) = timeout(ANSWER_TIMEOUT, Box::pin(self.prepare(arrival, request))).await else {
             return Outcome::Deferred.count();
         };
         let Some((outcome, reply, path)) = prepared else {
             Outcome::Invalid.count();
             return confirm.await;
+        };
+        let Some(outcome) = outcome else {
+            confirm.await;
+            // Only the tested node may carry this reply. Its proxy reports a failure.
+            drop(timeout(RELAY_TIMEOUT, Box::pin(self.send_reply(arrival, false, path, reply))).await);
+            return;
         };
         let mut delivery = Box::pin(self.deliver(arrival, path, reply));
         let mut is_sent = timeout(CONFIRM_AFTER, &mut delivery).await;
@@ -96,13 +112,19 @@ impl OfferMessenger {
         }
     }
 
-    async fn prepare(self: &Arc<Self>, request: QueuedMessage) -> Option<(Outcome, Contents, MessagePath)> {
-        let (request, path) = self.paced(move |setup| read_request(setup, request)).await.ok()??;
-        let (outcome, reply) = match request {
-            Ok(request) => self.decide(request).await,
-            Err(why) => (Outcome::Refused, refusal(&why.to_string())),
+    /// Returns the reply and its path. A probe request has no outcome, because it is not counted.
+    async fn prepare(
+        self: &Arc<Self>,
+        arrival: NodePubkey,
+        request: QueuedMessage,
+    ) -> Option<(Option<Outcome>, Contents, MessagePath)> {
+        let (opened, path) = self.paced(move |setup| read_request(setup, arrival, request)).await.ok()??;
+        let (outcome, reply) = match opened {
+            Opened::Request(request) => self.decide(request).await,
+            Opened::Invalid(why) => (Outcome::Refused, refusal(&why.to_string())),
+            Opened::Probe => return Some((None, refusal("the request is a probe"), path)),
         };
-        Some((outcome, reply, path))
+        Some((Some(outcome), reply, path))
     }
 
     /// Fails unless a front node has passed the reply to the payer, or to a node that will relay it.
@@ -188,19 +210,24 @@ impl OfferMessenger {
     }
 }
 
-/// Returns the request or why it is invalid, with its reply path. Returns `None` if there is nothing to answer.
+/// Returns what the message contains, with its reply path. Returns `None` if there is nothing to answer.
 fn read_request(
     setup: &MessengerSetup,
+    arrival: NodePubkey,
     queued: QueuedMessage,
-) -> Option<(Result<Box<Request>, RequestError>, MessagePath)> {
+) -> Option<(Opened, MessagePath)> {
     let message = OnionMessage::try_from(queued.message?).ok()?;
     let Received { contents, reply_path } = open(setup.keys.node_secret(), &message).ok()?;
-    let (Contents::InvoiceRequest(bytes), Some(path)) = (contents, reply_path) else { return None };
+    let (path, front) = (reply_path?, PublicKey::from_slice(&arrival.0).ok()?);
+    if contents == probe_contents(&transport_key(&setup.keys, &front)) {
+        return Some((Opened::Probe, path));
+    }
+    let Contents::InvoiceRequest(bytes) = contents else { return None };
     if !arrived_on_offer_path(&bytes, setup.keys.node_secret(), &message.path_key) {
         return None;
     }
     let request = Request::parse(&bytes, setup.network, setup.consensus.state().read(State::date_ms));
-    Some((request.map(Box::new), path))
+    Some((request.map(Box::new).map_or_else(Opened::Invalid, Opened::Request), path))
 }
 
 fn owner_if_active(state: &State, id: &OfferId) -> Result<Option<ApplicationId>, &'static str> {

@@ -74,9 +74,11 @@ impl OfferMessenger {
 
     fn transport(&self, node: NodePubkey) -> Result<MessageTransport, MessagingError> {
         let front = PublicKey::from_slice(&node.0).map_err(MessagingError::InvalidNode)?;
+        let (path, path_key) = request_path(&self.setup.keys, &front);
         Ok(MessageTransport {
             transport_key: transport_key(&self.setup.keys, &front).secret_bytes().to_vec().into(),
-            request_path_key: request_path(&self.setup.keys, &front).1.serialize().to_vec().into(),
+            request_path_key: path_key.serialize().to_vec().into(),
+            request_path: path.encode().into(),
         })
     }
 
@@ -84,7 +86,7 @@ impl OfferMessenger {
         let front_node = self.alias(&node);
         self.paths.send_modify(|paths| {
             let Some(path) = paths.get_mut(&node) else { return };
-            match (path.works(), status.problem.as_str()) {
+            match (path.relays, status.problem.as_str()) {
                 (false, "") => tracing::info!(front_node, "the front node carries onion messages"),
                 (true, "") | (false, _) => {}
                 (true, problem) => {

@@ -138,7 +138,7 @@ impl OfferMessenger {
         let mut changes = self.paths.subscribe();
         loop {
             let _ =
-                timeout(OUTAGE_MAX, changes.wait_for(|paths| paths.values().any(|path| path.works()))).await;
+                timeout(OUTAGE_MAX, changes.wait_for(|paths| paths.values().any(|path| path.relays))).await;
             let nodes = self.working_nodes();
             if !nodes.is_empty() || self.paths.borrow().values().all(|path| path.is_checked) {
                 return nodes;

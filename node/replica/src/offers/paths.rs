@@ -10,6 +10,9 @@ use tokio::time::Instant;
 /// How long a path may fail before it counts as down. A replica or a proxy starts within this time.
 pub(super) const GRACE: Duration = Duration::from_secs(20);
 
+const OLD_PROXY: &str =
+    "the trip of a request and its reply is unchecked, because the proxy is older than 0.9.0: upgrade it";
+
 /// Whether a front node carries onion messages for this replica.
 #[derive(Clone, Debug)]
 pub struct PathStatus {
@@ -17,6 +20,8 @@ pub struct PathStatus {
     pub problem: String,
     /// What keeps some payers from using the path.
     pub warnings: Vec<String>,
+    /// Whether the node takes messages, even if the proxy's probe request got no reply.
+    pub(super) relays: bool,
     pub(super) is_checked: bool,
     pub(super) exchange_id: u64,
     failing_since: Option<Instant>,
@@ -27,6 +32,7 @@ impl PathStatus {
         Self {
             problem: "its proxy has not finished testing the node: try again in a few seconds".into(),
             warnings: Vec::new(),
+            relays: false,
             is_checked: false,
             exchange_id: 0,
             failing_since: Some(Instant::now()),
@@ -34,13 +40,14 @@ impl PathStatus {
     }
 
     pub(super) fn update(&mut self, status: MessageTransportStatus) {
-        let MessageTransportStatus { problem, warnings, exchange_id } = status;
+        let MessageTransportStatus { mut problem, mut warnings, exchange_id, trip_problem } = status;
+        let relays = problem.is_empty();
+        if relays {
+            warnings.extend(trip_problem.is_none().then(|| OLD_PROXY.to_owned()));
+            problem = trip_problem.unwrap_or_default();
+        }
         let failing_since = (!problem.is_empty()).then(|| self.failing_since.unwrap_or_else(Instant::now));
-        *self = Self { problem, warnings, is_checked: true, exchange_id, failing_since };
-    }
-
-    pub(super) fn works(&self) -> bool {
-        self.problem.is_empty()
+        *self = Self { problem, warnings, relays, is_checked: true, exchange_id, failing_since };
     }
 
     /// Returns whether the path has failed for longer than a restart of a replica or a proxy takes.

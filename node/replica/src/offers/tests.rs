@@ -329,6 +329,50 @@ async fn a_request_that_arrives_on_another_offers_path_gets_no_reply() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_probe_request_is_answered_only_if_it_is_the_proxys_and_only_through_its_node() {
+    use muxd_offers::transport::{probe_request, request_path, transport_key};
+    let replica = Replica::new();
+    replica.add(&[1, 2]);
+    replica.run_for(SECOND).await;
+    let (keys, applied) = (&replica.messenger.setup.keys, replica.messenger.read(State::applied));
+    let [front, other] = [1, 9].map(|number| secp256k1::PublicKey::from_slice(&node(number).0).unwrap());
+    for (owner, fails_to_send, replies) in [(other, false, 0), (front, false, 1), (front, true, 2)] {
+        let (key, path) = (transport_key(keys, &owner), request_path(keys, &front).0);
+        let (probe, _) = probe_request(&key, &path, &front, &other, &mut rand::rng()).unwrap();
+        let request = mux_proto::mux::proxy::v1::SendMessageRequest {
+            message: Some(probe.into()),
+            ..Default::default()
+        };
+        replica.messenger.setup.proxies.send(node(1), request).await.unwrap();
+        replica.proxies.at(1, |proxy| proxy.fails_to_send = fails_to_send);
+        replica.run_for(SECOND).await;
+        assert_eq!(
+            [1, 2].map(|number| replica.proxies.at(number, |proxy| proxy.reply_routes.len())),
+            [replies, 0]
+        );
+    }
+    assert_eq!(replica.proxies.at(1, |proxy| proxy.confirmed), 3);
+    assert_eq!(replica.messenger.read(State::applied), applied);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_proxy_causes_a_warning_and_a_failed_trip_a_problem_but_both_nodes_still_send() {
+    let replica = Replica::new();
+    replica.add(&[1, 2]);
+    replica.run_for(SECOND).await;
+    let status = mux_proto::mux::proxy::v1::MessageTransportStatus {
+        trip_problem: Some("lost".into()),
+        ..Default::default()
+    };
+    replica.proxies.at(2, |proxy| proxy.emit(FromProxy::Status(status)));
+    replica.run_for(2 * paths::GRACE).await;
+    let [old, failed] = [1, 2].map(|number| replica.messenger.path(&node(number)).unwrap());
+    assert!(old.problem.is_empty() && old.warnings[0].contains("unchecked"), "{old:?}");
+    assert!(failed.problem == "lost" && failed.warnings.is_empty() && failed.is_down(), "{failed:?}");
+    assert_eq!(replica.messenger.working_nodes().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lagging_replica_catches_up_before_it_answers() {
     let replica = Replica::new();
     let offer = replica.unstored(&[1]);

@@ -32,7 +32,9 @@ impl MessageProxies for IsolatedNodes {
         node: NodePubkey,
         _: mpsc::Receiver<proxy::ExchangeRequest>,
     ) -> Result<BoxStream<'static, Result<proxy::ExchangeResponse, MessagingError>>, MessagingError> {
-        let kind = Some(proxy::exchange_response::Kind::Status(Default::default()));
+        let status =
+            proxy::MessageTransportStatus { trip_problem: Some(String::new()), ..Default::default() };
+        let kind = Some(proxy::exchange_response::Kind::Status(status));
         let responses = stream::iter([Ok(proxy::ExchangeResponse { kind })]).chain(stream::pending());
         if node == front_node(3) { Err(MessagingError::NoProxy) } else { Ok(responses.boxed()) }
     }

@@ -58,6 +58,7 @@ async fn an_old_lnd_is_recognized_without_a_peer_connection() {
     let attach = exchange_request::Kind::Attach(MessageTransport {
         transport_key: vec![1; 32].into(),
         request_path_key: hex::decode(node.identity_pubkey()).unwrap().into(),
+        ..Default::default()
     });
     let requests = tokio_stream::once(ExchangeRequest { kind: Some(attach) }).chain(tokio_stream::pending());
     let mut responses = client.exchange(requests).await.unwrap().into_inner();

@@ -658,8 +658,8 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "mux_proxy_onion_transport_up",
         &[],
-        "`muxd proxy`: 1 if the node relays onion messages both ways. 0 if it does not, or if no replica needs them any \
-         more. Absent until one does",
+        "`muxd proxy`: 0 if the last test of the offers' path through the node failed, or if no replica needs \
+         that path any more, and otherwise 1. Absent until a replica needs it",
     ),
     gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
     gauge(
