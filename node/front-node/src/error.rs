@@ -105,8 +105,8 @@ pub enum Refusal {
         "LND runs without --store-final-htlc-resolutions: add it to the node's flags and restart the node"
     )]
     ResolutionsNotStored,
-    /// The certificate file cannot be used.
-    #[error("certificate file {path}: {reason}: point tls_cert at the node's own tls.cert")]
+    /// The certificate file cannot be used, or does not admit a certificate for a specific reason.
+    #[error("certificate file {path}: {reason}: {}", wording::renew_certificate(.path))]
     CertificateFile {
         /// The configured path.
         path: PathBuf,
@@ -115,7 +115,7 @@ pub enum Refusal {
     },
     /// The certificate presented is not the pinned one.
     #[error(
-        "the certificate that {endpoint} presents is not the one in {path}, and no CA in that file issued it for this address: check the \
+        "the certificate that {endpoint} presents is not the one in {path}, nor a server certificate from a CA in that file: check the \
          address; if it is right, {}",
         wording::renew_certificate(.path)
     )]

@@ -6,16 +6,24 @@
 //!
 //! If the file contains only CA certificates, the certificates that they issued are accepted too, so a renewal needs no
 //! change here. Host names and validity dates are checked for those. Only the node itself can issue certificates under
-//! its self-signed one. A file that contains a server certificate is used only for pinning: a chain that ends at a
-//! public CA must not admit that CA's other customers.
+//! its self-signed one.
+//!
+//! A file with a server certificate and its CA is a chain, and `renewal` decides which of that CA's other certificates
+//! belong to the same server.
+
+mod renewal;
 
 use mux_raft_io::text_file;
-use rustls::client::WebPkiServerVerifier;
+use renewal::RefusedRenewal;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme,
+};
 use std::sync::Arc;
 
 /// An error in building a TLS configuration from a certificate file.
@@ -33,12 +41,12 @@ pub enum TlsError {
 }
 
 /// A verifier that accepts the certificates in one file. If all of them are CAs, it also accepts the certificates that
-/// they issued.
+/// they issued. Otherwise it also accepts the renewals of the file's server certificates.
 #[derive(Debug)]
 pub struct PinnedCertificates {
     pins: Vec<CertificateDer<'static>>,
-    /// The verifier for issued certificates. `None` unless every pinned certificate is a CA.
-    issued: Option<Arc<WebPkiServerVerifier>>,
+    /// The CAs among `pins`.
+    authorities: RootCertStore,
     provider: Arc<CryptoProvider>,
 }
 
@@ -51,16 +59,9 @@ impl PinnedCertificates {
         if pins.is_empty() {
             return Err(TlsError::NoCertificate);
         }
-        let provider = Arc::new(ring::default_provider());
-        let issued = if pins.iter().all(is_authority) {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(pins.iter().cloned());
-            // Building fails only if there is no usable root, and then no issued certificate can be valid.
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().ok()
-        } else {
-            None
-        };
-        Ok(Self { pins, issued, provider })
+        let mut authorities = RootCertStore::empty();
+        authorities.add_parsable_certificates(pins.iter().filter(|pin| is_authority(pin)).cloned());
+        Ok(Self { pins, authorities, provider: Arc::new(ring::default_provider()) })
     }
 
     /// Builds an HTTP/2 client configuration that uses this verifier.
@@ -79,21 +80,57 @@ fn is_authority(certificate: &CertificateDer<'static>) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, certificate)| certificate.is_ca())
 }
 
+/// Describes a refused certificate, unless the cause is that no CA in the file issued it as a server certificate.
+pub(crate) fn describe_refused(error: &CertificateError) -> Option<String> {
+    let text = match error {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired, or its CA has",
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet by this machine's clock"
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "is from the file's CA, but for another host"
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
+            "has an unsupported kind of signature"
+        }
+        CertificateError::Other(OtherError(other)) => {
+            return other.downcast_ref::<RefusedRenewal>().map(ToString::to_string);
+        }
+        _ => return None,
+    };
+    Some(text.to_owned())
+}
+
 impl ServerCertVerifier for PinnedCertificates {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         if self.pins.iter().any(|pin| pin == end_entity) {
             return Ok(ServerCertVerified::assertion());
         }
-        let unknown = rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
-        let issued = self.issued.as_ref().ok_or(unknown)?;
-        issued.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        if self.authorities.is_empty() {
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let algorithms = self.provider.signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.authorities,
+            intermediates,
+            now,
+            algorithms,
+        )?;
+        if self.pins.iter().all(is_authority) {
+            verify_server_name(&parsed, server_name)?;
+        } else if let Err(refused) = renewal::check(&self.pins, &self.authorities, end_entity) {
+            return Err(CertificateError::Other(OtherError(Arc::new(refused))).into());
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -120,55 +157,4 @@ impl ServerCertVerifier for PinnedCertificates {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-
-    fn authority(name: &str) -> (String, Issuer<'static, KeyPair>) {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.distinguished_name.push(rcgen::DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
-        (params.self_signed(&key).unwrap().pem(), Issuer::new(params, key))
-    }
-
-    fn issued(by: &Issuer<'static, KeyPair>, host: &str) -> (String, CertificateDer<'static>) {
-        let params = CertificateParams::new(vec![host.to_owned()]).unwrap();
-        let certificate = params.signed_by(&KeyPair::generate().unwrap(), by).unwrap();
-        (certificate.pem(), certificate.der().clone())
-    }
-
-    fn takes(file: &str, shown: &CertificateDer<'_>) -> bool {
-        let name = ServerName::try_from("alice.example").unwrap();
-        let pins = PinnedCertificates::from_pem(file.as_bytes()).unwrap();
-        pins.verify_server_cert(shown, &[], &name, &[], UnixTime::now()).is_ok()
-    }
-
-    #[test]
-    fn a_trusted_ca_validates_only_certificates_that_it_issued_for_this_host() {
-        let (ca, issuer) = authority("own");
-        let (_, first) = issued(&issuer, "alice.example");
-        let (_, renewed) = issued(&issuer, "alice.example");
-        assert!(
-            takes(&ca, &first) && takes(&ca, &renewed),
-            "a renewed certificate is accepted without a change"
-        );
-        assert!(!takes(&ca, &issued(&issuer, "bob.example").1), "the certificate is for another host");
-        assert!(
-            !takes(&ca, &issued(&authority("own").1, "alice.example").1),
-            "the certificate is from another CA"
-        );
-    }
-
-    #[test]
-    fn a_ca_in_the_same_file_as_a_server_certificate_validates_no_other_certificate() {
-        let (ca, issuer) = authority("public");
-        let (own, shown) = issued(&issuer, "alice.example");
-        let chain = format!("{own}{ca}");
-        assert!(takes(&chain, &shown));
-        assert!(
-            !takes(&chain, &issued(&issuer, "alice.example").1),
-            "the CA issued this certificate to another customer"
-        );
-    }
-}
+mod tests;

@@ -3,10 +3,12 @@ use super::config::EndpointConfig;
 use super::endpoint_tls::EndpointTls;
 use super::error::{LndError, Refusal};
 use super::net::{LndListener, LndNet};
+use super::tls::describe_refused;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use mux_raft_io::{ChannelError, PeerChannel};
 use muxd_common::connect_error;
+use rustls::CertificateError;
 use std::error::Error;
 use std::io;
 use std::path::Path;
@@ -133,9 +135,8 @@ async fn open(endpoint: &Arc<EndpointTls>, closed: Option<CancellationToken>) ->
         }
     });
     address.connect_with_connector(connector).await.map_err(|error| {
-        if is_pin_mismatch(&error) {
-            let path = endpoint.certificate().to_string().into();
-            return Refusal::Certificate { endpoint: endpoint.address().to_owned(), path }.into();
+        if let Some(refused) = certificate_error(&error) {
+            return certificate_refusal(endpoint, refused).into();
         }
         unreachable(connect_error::explain(&error, "node or proxy").unwrap_or_else(|| root_cause(&error)))
     })
@@ -154,10 +155,24 @@ fn root_cause(error: &(dyn Error + 'static)) -> String {
     causes(error).last().map_or_else(String::new, ToString::to_string)
 }
 
-fn is_pin_mismatch(error: &(dyn Error + 'static)) -> bool {
-    causes(error).any(|cause| {
+fn certificate_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a CertificateError> {
+    causes(error).find_map(|cause| {
         let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let tls = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        matches!(tls.or_else(|| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
+        match tls.or_else(|| cause.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(refused)) => Some(refused),
+            _ => None,
+        }
     })
+}
+
+fn certificate_refusal(endpoint: &EndpointTls, error: &CertificateError) -> Refusal {
+    let (address, path) = (endpoint.address(), endpoint.certificate().to_string().into());
+    match describe_refused(error) {
+        Some(why) => {
+            let reason = format!("it lacks the certificate that {address} presents, which {why}");
+            Refusal::CertificateFile { path, reason }
+        }
+        None => Refusal::Certificate { endpoint: address.to_owned(), path },
+    }
 }

@@ -1,8 +1,8 @@
 //! A cache of the LND nodes that have passed the preflight checks, which survives restarts.
 //!
 //! `GetInfo` reports a node's identity, but blocks while the node's chain backend is stalled. A server at the same
-//! address that has the key of the same certificate is the same node, so a restarted replica can accept its payments
-//! without waiting.
+//! address that is trusted by the same certificate file, and accepts the node's macaroon, is the same node. A restarted
+//! replica can therefore accept its payments without waiting.
 
 use super::config::FrontNodeConfig;
 use mux_machine::types::NodePubkey;

@@ -78,11 +78,11 @@ fn of_date(facts: &ReplicaFacts, name: &str, end_ms: u64) -> Option<Finding> {
             .raise(format!("Clients will refuse replica {id}, because its API certificate {ends}.")),
         _ if name.starts_with("lnd-") => {
             let summary = format!(
-                "A restart of a front node can lock the replicas out, because its certificate {name} {ends}, and LND \
-                 replaces an expired one."
+                "A restart of a front node can lock the replicas out, because their copy of its certificate {name} {ends}, \
+                 and LND replaces an expired one."
             );
-            let remedy = "Delete the node's tls.cert and tls.key, and restart it. Then run `muxd setup` there, and pass \
-                          the join file to `muxcli front-node join`.";
+            let remedy = "If a CA issues the node's tls.cert, have it renewed. Otherwise delete tls.cert and tls.key, and \
+                          restart the node. Then run `muxd setup` there, and pass the join file to `muxcli front-node join`.";
             CERTIFICATE_ENDS.raise(summary).remedy(remedy)
         }
         _ => {
