@@ -62,6 +62,41 @@ impl ClnSettings {
     }
 }
 
+/// The options about plugins with which a running CLN was started.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct PluginOptions {
+    /// The values of `important-plugin`.
+    pub important: Vec<String>,
+    /// The values of `plugin`.
+    pub ordinary: Vec<String>,
+    /// The values of `disable-plugin`.
+    pub disabled: Vec<String>,
+    /// Whether `clear-plugins` is set.
+    pub is_cleared: bool,
+}
+
+impl PluginOptions {
+    /// Asks the CLN whose RPC socket is `rpc`.
+    ///
+    /// # Errors
+    /// A message with the problem and the remedy.
+    pub async fn read(rpc: &Path) -> anyhow::Result<Self> {
+        let listed = in_time(call(rpc, "listconfigs")).await??;
+        let options = &listed["configs"];
+        let values = |key: &str| -> Vec<String> {
+            let all = options[key]["values_str"].as_array().into_iter().flatten();
+            all.filter_map(Value::as_str).map(str::to_owned).collect()
+        };
+        Ok(Self {
+            important: values("important-plugin"),
+            ordinary: values("plugin"),
+            disabled: values("disable-plugin"),
+            is_cleared: options["clear-plugins"]["set"] == true,
+        })
+    }
+}
+
 pub(crate) async fn in_time<T>(answer: impl Future<Output = T>) -> anyhow::Result<T> {
     let answer = tokio::time::timeout(CALL_TIMEOUT, answer).await;
     answer.map_err(|_| anyhow!("Core Lightning does not answer: wait until it has started, and try again"))

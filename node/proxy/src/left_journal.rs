@@ -4,7 +4,7 @@ use muxd_common::config::Problem;
 use std::fs;
 use std::path::Path;
 
-/// The file in which `muxd setup` remembers `--alias` and `--host`. It marks the directories that the command manages.
+/// The file in which `muxd setup` remembers the node, `--alias` and `--host`. It marks the directories that the command manages.
 pub(super) const SETUP_RECORD: &str = "setup.toml";
 
 /// Returns whether a proxy has kept its journal in `state_dir`.

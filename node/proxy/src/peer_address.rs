@@ -16,6 +16,16 @@ pub(crate) fn is_default(address: &str, grpc: &str) -> bool {
     address == default || address == default.replace("localhost:", "127.0.0.1:")
 }
 
+/// Splits one of LND's listen addresses, such as `tcp4:HOST:PORT` or `unix://PATH`, after its network, which may be empty.
+pub(crate) fn split_network(listen: &str) -> (&str, &str) {
+    match listen.split_once(':') {
+        Some((network @ ("tcp" | "tcp4" | "tcp6" | "unix" | "unixpacket"), rest)) => {
+            (network, rest.strip_prefix("//").unwrap_or(rest))
+        }
+        _ => ("", listen),
+    }
+}
+
 /// Converts `lnd.peer_address` to `host:port`. It also accepts a node URI, and the forms of `listen` in lnd.conf.
 pub(crate) fn parse(text: &str, grpc: &str) -> Result<String, Problem> {
     let problem = |wrong: &str| {
@@ -25,7 +35,7 @@ pub(crate) fn parse(text: &str, grpc: &str) -> Result<String, Problem> {
             "use a listen address from lnd.conf, such as \"127.0.0.1:9735\"",
         )
     };
-    let text = text.rsplit_once('@').map_or(text, |(_, address)| address).trim();
+    let (_, text) = split_network(text.rsplit_once('@').map_or(text, |(_, address)| address).trim());
     let text = match (text.strip_prefix(':').unwrap_or(text).parse::<u32>(), grpc.rsplit_once(':')) {
         (Ok(port), Some((host, _))) => format!("{host}:{port}"),
         _ => text.to_owned(),
@@ -48,7 +58,7 @@ mod tests {
     fn a_peer_address_is_parsed_from_a_uri_a_host_or_a_port() {
         assert_eq!(default_for("[::1]:10009"), "[::1]:9735");
         let uri = format!("{}@lnd:9736", "02".repeat(33));
-        for text in ["lnd:9736", " :9736 ", "9736", uri.as_str()] {
+        for text in ["lnd:9736", " :9736 ", "9736", "tcp4:lnd:9736", uri.as_str()] {
             assert_eq!(parse(text, "lnd:10009").unwrap(), "lnd:9736");
         }
         assert_eq!(parse("other", "lnd:10009").unwrap(), "other:9735");

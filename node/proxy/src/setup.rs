@@ -3,7 +3,8 @@
 //! It only reads from the node, bakes macaroons and replaces files atomically. It never intercepts, revokes a macaroon or
 //! signals a process, so it is safe next to a running proxy.
 //!
-//! * `options` is the command line. `node` finds the node, with `lnd`, `lnd_conf` and `cln` for each kind.
+//! * `options` is the command line. `node` finds the node, with `lnd`, `lnd_conf`, `lnd_options` and `cln`.
+//! * `proxy_dir` finds the directory of the node's proxy.
 //! * `offers` checks what BOLT 12 offers need.
 //! * `document` edits TOML without losing comments, `files` writes, and `ports` picks ports.
 
@@ -12,10 +13,12 @@ mod document;
 mod files;
 mod lnd;
 mod lnd_conf;
+mod lnd_options;
 mod node;
 mod offers;
 mod options;
 mod ports;
+mod proxy_dir;
 #[cfg(test)]
 mod tests;
 
@@ -70,22 +73,18 @@ pub struct SetupOutcome {
 /// A message with the problem and the remedy. The call can then be repeated.
 pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<SetupOutcome> {
     let node = Box::pin(Node::find(options)).await?;
-    let dir = node.proxy_dir(options, join_dir)?;
-    // Concurrent commands must see each other's ports. Some network file systems cannot lock a directory.
-    let _lock = std::fs::File::open(join_dir).ok().filter(|dir| dir.lock().is_ok());
+    // Concurrent commands must see each other's directories and ports.
+    let _locks = files::lock([join_dir, node.dir.as_path()]);
+    let dir = Box::pin(proxy_dir::choose(&node, options, join_dir)).await?;
     let (mut document, mut record) =
         (Document::read(dir.join(CONFIG))?, Document::read(dir.join(SETUP_RECORD))?);
-    node.claim(&mut document)?;
+    Box::pin(proxy_dir::claim(&node, &document, &mut record)).await?;
+    node.add_section(&mut document)?;
     let peer_warning = node.add_peer_address(&mut document);
     let (alias, host) = choose_names(options, &node, &document, &mut record)?;
-    let join_file = join_dir.join(format!("{alias}.join"));
-    if JoinFile::read(&join_file).is_ok_and(|other| other.pubkey != node.pubkey) {
-        return Err(files::at(
-            &join_file,
-            "this belongs to another node: remove it, or pass another --alias",
-        ));
-    }
-    configure(&mut document, options, &host, [node.ports.clone(), ports::of_join_files(join_dir)].concat())?;
+    let join_file = join_path(&node, join_dir, &alias)?;
+    let taken = [node.ports.clone(), ports::of_join_files(join_dir), ports::of_proxies(&node.dir)];
+    configure(&mut document, options, &host, taken.concat())?;
 
     let mut files = Files::in_new_dir(&dir)?;
     let unfinished = dir.join(UNFINISHED);
@@ -105,13 +104,16 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
         None => (config.lnd.cln.as_ref().context("proxy.toml has no [cln]")?.macaroon()?, None),
     };
     let needs_node_restart = match &node.backend {
-        Backend::Cln(cln) => cln.prepare(&mut files, &mut warnings)?,
-        Backend::Lnd(_) => false,
+        Backend::Cln(cln) if cln.settings.plugin_socket.is_none() => {
+            warnings.extend(cln.add_plugin(cln::find_plugin, &mut record, &mut files)?);
+            true
+        }
+        _ => {
+            let checked = Box::pin(check_connection(&config)).await;
+            warnings.extend(checked.map_err(|why| files::at(&document.path, why))?);
+            false
+        }
     };
-    if !needs_node_restart {
-        warnings
-            .extend(Box::pin(check_connection(&config)).await.map_err(|why| files::at(&document.path, why))?);
-    }
 
     let listeners = config.listeners().map(|(_, listen)| listen).chain([config.metrics.listen]);
     let join = JoinFile {
@@ -137,9 +139,18 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
         config: document.path,
         join_file,
         written: files.written,
-        warnings: warnings.into_iter().chain(peer_warning).collect(),
+        warnings: warnings.into_iter().chain(peer_warning).chain(node.warnings()).collect(),
         needs_node_restart,
     })
+}
+
+/// Returns the path of the node's join file, unless another node's is there.
+fn join_path(node: &Node, dir: &Path, alias: &str) -> anyhow::Result<PathBuf> {
+    let path = dir.join(format!("{alias}.join"));
+    if JoinFile::read(&path).is_ok_and(|other| (other.pubkey, other.network) != (node.pubkey, node.network)) {
+        return Err(files::at(&path, "this belongs to another node: remove it, or pass another --alias"));
+    }
+    Ok(path)
 }
 
 /// Returns the alias and the host, and puts them into `record`.

@@ -64,7 +64,11 @@ fn next_steps(outcome: &SetupOutcome, starts_proxy: bool) -> Vec<String> {
     let (config, join) = (outcome.config.display(), outcome.join_file.display());
     let mut steps = Vec::new();
     if outcome.needs_node_restart {
-        steps.push("Restart lightningd, so that it loads mux-cln-plugin. The proxy waits for it.".to_owned());
+        steps.push(
+            "Restart lightningd, so that it loads mux-cln-plugin. The proxy waits for it.\n   \
+             Then run this command again, which checks the plugin."
+                .to_owned(),
+        );
     }
     if outcome.is_running && outcome.needs_reload {
         steps.push("Reload the proxy: send it SIGHUP, or run `systemctl reload` for its unit.".to_owned());

@@ -128,7 +128,8 @@ impl Backend {
     pub(super) async fn open_plugin(&self) -> Result<(PluginClient, PluginMessages), Status> {
         let socket = (self.connect)().await.map_err(|error| {
             Status::unavailable(format!(
-                "cannot reach Core Lightning's plugin ({error}): start lightningd with important-plugin=PATH/mux-cln-plugin"
+                "cannot reach Core Lightning's plugin ({error}): start lightningd with important-plugin=PATH/mux-cln-plugin, \
+                 or run `muxd setup` to find out why it is not loaded"
             ))
         })?;
         PluginClient::open(socket).await

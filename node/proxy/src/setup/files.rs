@@ -1,6 +1,7 @@
 //! Writes private files atomically, and only if their content changes.
 
 use anyhow::anyhow;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -73,6 +74,19 @@ pub(super) fn read_or_empty(path: &Path) -> anyhow::Result<Vec<u8>> {
 /// Returns the entries of a directory, or none if it cannot be read.
 pub(super) fn list(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// Returns whether two paths are the same after symbolic links are resolved.
+pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
+    let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    real(one) == real(other)
+}
+
+/// Locks directories until the result is dropped, in an order that cannot deadlock. Some network file systems cannot
+/// lock a directory.
+pub(super) fn lock(dirs: [&Path; 2]) -> Vec<File> {
+    let dirs: BTreeSet<PathBuf> = dirs.into_iter().filter_map(|dir| fs::canonicalize(dir).ok()).collect();
+    dirs.iter().filter_map(|dir| File::open(dir).ok()).filter(|dir| dir.lock().is_ok()).collect()
 }
 
 /// Expands a leading `~` or `$HOME`, and resolves the path against the current directory.

@@ -2,7 +2,7 @@
 
 use super::document::Document;
 use super::files::{Files, at, read_or_empty};
-use super::lnd_conf::LndConf;
+use super::lnd_conf::{LndConf, with_notes};
 use super::offers::OfferSettings;
 use anyhow::anyhow;
 use mux_proto::lnrpc::GetInfoResponse;
@@ -27,7 +27,8 @@ impl Lnd {
         let endpoint =
             EndpointConfig { address: conf.address.clone(), tls_cert: conf.tls_cert.clone().into() };
         let dialer = LocalLnd::new(Arc::new(TlsNet), &endpoint, conf.admin_macaroon.clone());
-        let admin = Box::pin(dialer.connect_authorized()).await.map_err(explain)?;
+        let admin = Box::pin(dialer.connect_authorized()).await;
+        let admin = admin.map_err(|error| with_notes(&explain(error), &conf.notes, flags))?;
         let info = admin.checked_info().await.map_err(explain)?;
         let offers = Box::pin(OfferSettings::read(&admin, &info)).await;
         Ok((Self { conf, offers, admin }, info))
@@ -41,6 +42,28 @@ impl Lnd {
                 .push("name a new file as lnd.macaroon in proxy.toml, and run this command again".to_owned());
         }
         Ok(advice)
+    }
+
+    /// Returns whether this LND accepts one of a proxy's macaroons, or `None` if the proxy has none.
+    pub(super) async fn accepts_any_macaroon(&self, config: &Document) -> anyhow::Result<Option<bool>> {
+        let mut found = None;
+        for (named, default, role) in [
+            (config.file("lnd", "macaroon"), "mux-proxy.macaroon", PROXY),
+            (None, "link.macaroon", LINK),
+            (config.file("sending", "macaroon"), "paying.macaroon", PAYING),
+            (config.file("sending", "caller_macaroon"), "tracking.macaroon", TRACKING),
+        ] {
+            let path = named.unwrap_or_else(|| config.path.with_file_name(default));
+            let macaroon = encoded::macaroon(&std::fs::read(path).unwrap_or_default()).into_owned();
+            if encoded::is_of_lnd(&macaroon) {
+                let denied = self.admin.denied_methods(&macaroon, role).await.map_err(explain)?;
+                if denied.len() < role.methods.len() {
+                    return Ok(Some(true));
+                }
+                found = Some(false);
+            }
+        }
+        Ok(found)
     }
 
     /// Brings all macaroons up to date, and returns those for the replicas: the link's, and the one for payments.
@@ -101,13 +124,19 @@ fn explain(error: LndError) -> anyhow::Error {
     const ADDRESS: &str = "if LND's gRPC address is not in lnd.conf, pass --lnd-option rpclisten=HOST:PORT";
     match error {
         LndError::Refused(Refusal::Macaroon { reason, .. }) => {
-            anyhow!("LND rejects the admin macaroon ({reason}): pass --lnd-option adminmacaroonpath=FILE")
+            anyhow!(
+                "LND rejects the admin macaroon ({reason}): pass --lnd-option adminmacaroonpath=FILE, or the \
+                 configfile of this LND if several share the directory"
+            )
         }
         LndError::Refused(
             Refusal::MacaroonFile { path, reason } | Refusal::CertificateFile { path, reason },
-        ) => {
-            at(&path, format!("{reason}: run this command as LND's user, or set the path with --lnd-option"))
-        }
+        ) => at(
+            &path,
+            format!(
+                "{reason}: check that LND uses this file and that you are LND's user, or set the path with --lnd-option"
+            ),
+        ),
         LndError::Refused(Refusal::Certificate { endpoint, path }) => {
             anyhow!("{endpoint} does not present {}, so it may be another node: {ADDRESS}", path.display())
         }

@@ -1,14 +1,14 @@
-//! Finds the node on this machine, and the directory of its proxy.
+//! Finds the node on this machine.
 
+use super::SetupOptions;
 use super::cln::Cln;
 use super::document::Document;
 use super::files::{absolute, at};
 use super::lnd::Lnd;
-use super::{CONFIG, SetupOptions};
 use crate::connection_check::check_front_node;
 use crate::left_journal::has_journal;
 use crate::peer_address;
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use mux_machine::types::NodePubkey;
 use muxd_front_node::NodeKind;
 use muxd_lightning::keys::Network;
@@ -26,7 +26,7 @@ pub(super) struct Node {
     pub(super) network: Network,
     pub(super) ports: Vec<u16>,
     pub(super) backend: Backend,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 pub(super) enum Backend {
@@ -82,7 +82,7 @@ impl Node {
     }
 
     /// Returns the proxy's systemd unit, and the name of its directories in `/etc` and `/var/lib`.
-    fn unit(&self) -> (&'static str, &'static str) {
+    pub(super) fn unit(&self) -> (&'static str, &'static str) {
         match self.backend {
             Backend::Lnd(_) => ("muxd-proxy", "mux-proxy"),
             Backend::Cln(_) => ("muxd-cln-proxy", "mux-cln-proxy"),
@@ -96,30 +96,16 @@ impl Node {
         (reads_dir && has_journal(&root.join("var/lib").join(name))).then_some(unit)
     }
 
-    /// Prefers the directory of an existing proxy, because a second one would compete with it for the node's HTLCs.
-    pub(super) fn proxy_dir(&self, options: &SetupOptions, current: &Path) -> anyhow::Result<PathBuf> {
-        let own = self.dir.join("mux-proxy");
-        let has_proxy =
-            |dir: &PathBuf| Document::read(dir.join(CONFIG)).is_ok_and(|file| self.is_named_in(&file));
-        let usual = [Path::new("/etc").join(self.unit().1), own.clone(), self.dir.clone()];
-        let existing = usual.iter().cloned().chain([absolute(current)]).find(has_proxy);
-        if existing.is_none()
-            && options.dir.is_none()
-            && let Some(why) = usual.iter().find_map(|dir| Document::read(dir.join(CONFIG)).err())
-        {
-            bail!("{why:#}\nIf that file is for another node's proxy, pass --dir {}", own.display());
-        }
-        match (options.dir.as_deref().map(absolute), existing) {
-            (Some(given), Some(existing)) if !has_proxy(&given) => Err(anyhow!(
-                "this node already has a proxy in {}: omit --dir, or move its files",
-                existing.display()
-            )),
-            (given, existing) => Ok(given.or(existing).unwrap_or(own)),
+    /// Returns the problems with the node's options that do not prevent its use.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        match &self.backend {
+            Backend::Lnd(lnd) => lnd.conf.notes.clone(),
+            Backend::Cln(cln) => cln.warnings(),
         }
     }
 
-    /// Writes the node's section into a new `proxy.toml`, or checks that an existing one is for this node.
-    pub(super) fn claim(&self, config: &mut Document) -> anyhow::Result<()> {
+    /// Writes the node's section into a new `proxy.toml`, or checks that of an existing one.
+    pub(super) fn add_section(&self, config: &mut Document) -> anyhow::Result<()> {
         let text = |path: &Path| path.display().to_string();
         match &self.backend {
             Backend::Lnd(lnd) if config.is_new() => {
@@ -131,10 +117,6 @@ impl Node {
             Backend::Cln(cln) if config.is_new() => {
                 config.set("cln", "socket", text(&cln.socket()))?;
                 config.set("cln", "credentials_dir", "credentials")
-            }
-            _ if !self.is_named_in(config) => {
-                let why = "this file is for another node: pass another --dir, or correct lnd.tls_cert or cln.socket";
-                Err(at(&config.path, why))
             }
             // The default depends on the proxy's environment, which is unknown here.
             Backend::Cln(_) if config.string("cln", "credentials_dir").is_none() => Err(at(
@@ -169,23 +151,13 @@ impl Node {
             }
         }
     }
-
-    fn is_named_in(&self, config: &Document) -> bool {
-        let real = |path: PathBuf| fs::canonicalize(&path).unwrap_or(path);
-        match &self.backend {
-            Backend::Lnd(lnd) => config
-                .file("lnd", "tls_cert")
-                .is_some_and(|path| fs::read(path).ok() == fs::read(&lnd.conf.tls_cert).ok()),
-            Backend::Cln(cln) => config.file("cln", "socket").map(real) == Some(real(cln.socket())),
-        }
-    }
 }
 
 fn locate(options: &SetupOptions) -> anyhow::Result<(NodeKind, PathBuf)> {
     let usual =
         |dirs: [&str; 2]| dirs.into_iter().map(|dir| absolute(Path::new(dir))).find(|dir| dir.is_dir());
     let found = match (options.lnd_dir.as_deref().map(absolute), options.cln_dir.as_deref().map(absolute)) {
-        (None, None) => (usual(LND_DIRS), usual(CLN_DIRS)),
+        (None, None) => (usual(LND_DIRS), usual(CLN_DIRS).filter(|_| options.lnd_option.is_empty())),
         given => given,
     };
     match found {
@@ -194,6 +166,10 @@ fn locate(options: &SetupOptions) -> anyhow::Result<(NodeKind, PathBuf)> {
         (Some(lnd), Some(cln)) => {
             Err(anyhow!("found two nodes: pass --lnd-dir {} or --cln-dir {}", lnd.display(), cln.display()))
         }
+        (None, None) if !options.lnd_option.is_empty() => Err(anyhow!(
+            "found no LND in {}: run this command as its user, or pass --lnd-dir",
+            LND_DIRS.join(", ")
+        )),
         (None, None) => Err(anyhow!(
             "found no node in {}: run this command as the node's user, or pass --lnd-dir or --cln-dir",
             [LND_DIRS, CLN_DIRS].concat().join(", ")

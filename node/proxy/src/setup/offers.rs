@@ -2,6 +2,7 @@
 
 use super::lnd_conf::{PEER_PORT, reachable_at};
 use crate::onion_messages::is_too_old;
+use crate::peer_address::split_network;
 use mux_proto::lnrpc::{GetDebugInfoResponse, GetInfoResponse};
 use muxd_common::input::address::Address;
 use muxd_front_node::LndClient;
@@ -63,7 +64,7 @@ impl OfferSettings {
 fn peer_address(listeners: &str) -> Option<Address> {
     let addresses = listeners.strip_prefix('[')?.strip_suffix(']')?.split_whitespace().filter_map(|listen| {
         // Unlike the gRPC listener, ":PORT" also accepts IPv4.
-        let port = listen.strip_prefix(':').filter(|port| !port.contains(':'));
+        let port = split_network(listen).1.strip_prefix(':').filter(|port| !port.contains(':'));
         reachable_at(port.unwrap_or(listen), PEER_PORT)
     });
     addresses.min_by_key(|address| !address.is_loopback())
@@ -106,6 +107,7 @@ mod tests {
     fn the_peer_address_prefers_loopback() {
         for (listeners, expected) in [
             ("[:9735]", Some("127.0.0.1:9735")),
+            ("[tcp4::7]", Some("127.0.0.1:7")),
             ("[192.0.2.1]", Some("192.0.2.1:9735")),
             ("[192.0.2.1:7 [::]:8]", Some("[::1]:8")),
             ("[]", None),

@@ -20,7 +20,8 @@ pub struct SetupOptions {
     /// LND's directory. Default: ~/.lnd or /var/lib/lnd.
     #[arg(long, value_name = "DIR", conflicts_with = "cln_dir")]
     pub(super) lnd_dir: Option<PathBuf>,
-    /// An option that LND gets as a flag instead of from lnd.conf, such as rpclisten=localhost:10010. Can be repeated.
+    /// An option that LND gets as a flag instead of from lnd.conf, such as rpclisten=localhost:10010. For litd, pass
+    /// configfile=~/.lit/lit.conf. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", conflicts_with = "cln_dir", value_parser = key_and_value)]
     pub(super) lnd_option: Vec<(String, String)>,
     /// Core Lightning's directory, or that of its network. Default: ~/.lightning or /var/lib/lightning.

@@ -1,6 +1,8 @@
 //! Picks ports that nothing else on this machine uses or is set up to use.
 
+use super::document::Document;
 use anyhow::Context as _;
+use muxd_common::input::address::listener;
 use muxd_front_node::join::JoinFile;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -16,6 +18,14 @@ const STEP: usize = 100;
 pub(super) fn of_join_files(dir: &Path) -> Vec<u16> {
     let paths = super::files::list(dir).filter(|path| path.extension().is_some_and(|end| end == "join"));
     paths.filter_map(|path| JoinFile::read(&path).ok()).flat_map(|join| join.ports).collect()
+}
+
+/// Returns the ports of the proxies below a directory that several nodes may share.
+pub(super) fn of_proxies(node_dir: &Path) -> Vec<u16> {
+    let configs = super::files::list(node_dir).filter_map(|dir| Document::read(dir.join(super::CONFIG)).ok());
+    let port =
+        |config: &Document, section: &str| Some(listener(config.string(section, "listen")?).ok()?.port());
+    configs.flat_map(|config| [port(&config, "cluster"), port(&config, "metrics")]).flatten().collect()
 }
 
 pub(super) fn free(first: u16, taken: &[u16]) -> anyhow::Result<u16> {

@@ -1,3 +1,4 @@
+use super::cln::Cln;
 use super::lnd_conf::LndConf;
 use super::*;
 use muxd_cln::frames::FrameReader;
@@ -13,10 +14,19 @@ fn put(path: PathBuf, text: &str) {
 
 /// Serves the RPC socket of a CLN that will load the plugin at its next start.
 fn start_cln(parent: &Path, alias: &str, key_byte: &str) -> SetupOptions {
+    put(parent.join(alias).join("bitcoin/config"), "important-plugin=/opt/mux-cln-plugin\n");
+    serve_cln(parent, alias, key_byte, "{}")
+}
+
+/// Serves the RPC socket of a CLN whose `listconfigs` returns `configs`, in place of an earlier one.
+fn serve_cln(parent: &Path, alias: &str, key_byte: &str, configs: &str) -> SetupOptions {
     let (dir, id) = (parent.join(alias), key_byte.repeat(33));
-    put(dir.join("bitcoin/config"), "important-plugin=/opt/mux-cln-plugin\n");
+    fs::create_dir_all(dir.join("bitcoin")).unwrap();
+    let _ = fs::remove_file(dir.join("bitcoin/lightning-rpc"));
     let listener = UnixListener::bind(dir.join("bitcoin/lightning-rpc")).unwrap();
-    let info = format!(r#""id":"{id}","alias":"{alias}","version":"v26.06.6","network":"bitcoin""#);
+    let info = format!(
+        r#""id":"{id}","alias":"{alias}","version":"v26.06.6","network":"bitcoin","configs":{configs}"#
+    );
     tokio::spawn(async move {
         while let Ok((mut socket, _)) = listener.accept().await {
             if FrameReader::new(&mut socket).next().await.is_some() {
@@ -73,6 +83,63 @@ async fn two_nodes_share_no_port_and_no_file() {
     }
     let (_, second) = run(&dave, dir.path()).await.unwrap();
     assert!(first.ports.iter().all(|port| !second.ports.contains(port)));
+}
+
+#[tokio::test]
+async fn a_node_with_another_key_at_the_same_socket_changes_no_file_of_the_proxy() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (outcome, _) = run(&start_cln(dir.path(), "carol", "02"), dir.path()).await.unwrap();
+    let record = || fs::read(outcome.config.with_file_name(SETUP_RECORD)).unwrap();
+    let before = record();
+    let error =
+        format!("{:#}", run(&start_cln(dir.path(), "carol", "03"), elsewhere.path()).await.unwrap_err());
+    assert!(error.contains(&format!("{} on mainnet", "02".repeat(33))), "{error}");
+    assert_eq!(record(), before);
+    assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_plugin_line_that_a_generated_configuration_drops_is_reported_instead_of_added_again() {
+    const LINE: &str = "important-plugin=/opt/mux-cln-plugin";
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("carol/bitcoin/config");
+    put(config.clone(), "include more\n");
+    serve_cln(dir.path(), "carol", "02", "{}");
+    let cln = Cln::connect(&dir.path().join("carol")).await.unwrap();
+    let add = || {
+        let mut record = Document::read(dir.path().join(SETUP_RECORD)).unwrap();
+        let mut files = Files::in_new_dir(dir.path()).unwrap();
+        cln.add_plugin(|| Ok(PathBuf::from("/opt/mux-cln-plugin")), &mut record, &mut files)
+    };
+    assert!(add().unwrap().unwrap().contains(LINE));
+    assert_eq!(add().unwrap(), None);
+    assert_eq!(fs::read_to_string(&config).unwrap().matches(LINE).count(), 1);
+
+    put(config.clone(), "include more\n");
+    let error = format!("{:#}", add().unwrap_err());
+    assert!(error.contains("is gone") && error.contains(LINE), "{error}");
+    put(config.with_file_name("more"), LINE);
+    assert_eq!(add().unwrap(), None);
+    assert_eq!(fs::read_to_string(&config).unwrap(), "include more\n");
+}
+
+#[tokio::test]
+async fn a_plugin_that_cln_has_not_loaded_or_not_as_important_is_reported_with_the_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let named = r#"{"values_str":["/opt/mux-cln-plugin"]}"#;
+    for (configs, expected) in [
+        (format!(r#"{{"disable-plugin":{named}}}"#), "disable-plugin names it"),
+        (format!(r#"{{"important-plugin":{named},"clear-plugins":{{"set":true}}}}"#), "clear-plugins is set"),
+        (format!(r#"{{"plugin":{named}}}"#), "it has exited"),
+    ] {
+        let options = serve_cln(dir.path(), "carol", "02", &configs);
+        let error = format!("{:#}", run(&options, dir.path()).await.unwrap_err());
+        assert!(error.contains(expected), "{error}");
+    }
+    for (option, warnings) in [("plugin", 1), ("important-plugin", 0)] {
+        serve_cln(dir.path(), "carol", "02", &format!(r#"{{"{option}":{named},"mux-socket":{{}}}}"#));
+        assert_eq!(Cln::connect(&dir.path().join("carol")).await.unwrap().warnings().len(), warnings);
+    }
 }
 
 #[tokio::test]
@@ -166,6 +233,14 @@ fn the_rpc_address_and_the_network_are_read_from_lnd_conf() {
         ("; rpclisten=1", "127.0.0.1:10009"),
         ("rpclisten=7", "127.0.0.1:7"),
         ("rpclisten = \"0.0.0.0:7\"\r", "127.0.0.1:7"),
+        ("rpclisten=tcp4:127.0.0.1:7", "127.0.0.1:7"),
+        ("rpclisten=tcp:7", "127.0.0.1:7"),
+        ("rpclisten=tcp4://192.0.2.1", "192.0.2.1:10009"),
+        ("rpclisten=tcp6:localhost:7", "[::1]:7"),
+        ("rpclisten=tcp6:[::0]:7", "[::1]:7"),
+        ("rpclisten=::1", "[::1]:10009"),
+        ("rpclisten=:", "[::1]:10009"),
+        ("rpclisten=", "[::1]:10009"),
         ("rpclisten=[::]", "[::1]:10009"),
         ("rpclisten=unix:///a\nrpclisten=192.0.2.1\nrpclisten=:7", "[::1]:7"),
     ] {
@@ -191,4 +266,47 @@ fn tlscertpath_applies_only_in_the_default_directory() {
         put(dir.join("lnd.conf"), &format!("adminmacaroonpath=a\ntlscertpath={}", other.display()));
         assert_eq!(LndConf::read(&dir, &[]).unwrap().tls_cert == other, applies);
     }
+}
+
+#[test]
+fn an_unusable_lnd_conf_is_refused_with_its_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    put(dir.path().join("data/chain/bitcoin/mainnet/admin.macaroon"), "");
+    for (text, expected) in [
+        ("rpclisten=unix:/a", "only on a Unix socket"),
+        ("rpclisten=unix:/a\nrpclisten=localhost:0", "rpclisten=localhost:0"),
+        ("bitcoin.testnet=1", "found no admin.macaroon below"),
+        ("bitcoin.mainnet=1\nbitcoin.signet=1", "mainnet and signet"),
+        ("adminmacaroonpath=$UNSET_IN_THIS_TEST/a", "$UNSET_IN_THIS_TEST is not set"),
+        ("bitcoin.testnet=1\ndatadir=/missing/data", "datadir is ignored (cannot find /missing/data)"),
+        ("remote.lnd.rpcserver=localhost:7", "litd in remote mode"),
+    ] {
+        put(dir.path().join("lnd.conf"), text);
+        let error = format!("{:#}", LndConf::read(dir.path(), &[]).unwrap_err());
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn the_options_of_litd_are_understood_and_an_unknown_option_is_noted() {
+    let dir = tempfile::tempdir().unwrap();
+    for network in ["mainnet", "testnet"] {
+        put(dir.path().join(format!("data/chain/bitcoin/{network}/admin.macaroon")), "");
+    }
+    let lit = dir.path().join("lit.conf").display().to_string();
+    put(
+        PathBuf::from(&lit),
+        &format!("lnd-mode=integrated\nnetwork=testnet\ntlscertpath={lit}\nlnd.rpclisten=7\n"),
+    );
+    let read = |flags: [(&str, &str); 2]| {
+        LndConf::read(dir.path(), &flags.map(|(key, value)| (key.to_owned(), value.to_owned()))).unwrap()
+    };
+    let conf = read([("configfile", lit.as_str()), ("rpclisen", "8")]);
+    assert_eq!(conf.address, "127.0.0.1:7");
+    assert_eq!(conf.tls_cert, dir.path().join("tls.cert"));
+    assert!(conf.admin_macaroon.ends_with("testnet/admin.macaroon"));
+    assert!(matches!(&conf.notes[..], [note] if note.contains("rpclisen is ignored")), "{conf:?}");
+
+    let conf = read([("lnd.rpclisten", "8"), ("network", "mainnet")]);
+    assert_eq!((conf.address.as_str(), conf.notes.len()), ("127.0.0.1:8", 0));
 }
