@@ -23,6 +23,7 @@ mod guide;
 mod hints;
 mod hold_invoice;
 mod hub;
+mod installations;
 mod jammer;
 mod jamming;
 mod jamming_figures;
