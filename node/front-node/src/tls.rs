@@ -127,7 +127,7 @@ impl ServerCertVerifier for PinnedCertificates {
         )?;
         if self.pins.iter().all(is_authority) {
             verify_server_name(&parsed, server_name)?;
-        } else if let Err(refused) = renewal::check(&self.pins, &self.authorities, end_entity) {
+        } else if let Err(refused) = renewal::check(&self.pins, &self.authorities, end_entity, server_name) {
             return Err(CertificateError::Other(OtherError(Arc::new(refused))).into());
         }
         Ok(ServerCertVerified::assertion())

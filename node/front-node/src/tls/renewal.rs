@@ -1,9 +1,12 @@
 //! Decides whether a certificate from a chain's CA belongs to the same server as the chain's own certificate.
 //!
-//! The dialled address cannot decide it: a certificate often lacks it, and a machine's other services share it.
+//! The dialled address alone cannot decide it: a certificate often lacks it, and a machine's other services share it.
 
 use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use std::collections::BTreeSet;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
@@ -13,8 +16,12 @@ pub(super) enum RefusedRenewal {
     /// An attacker on the network path can obtain a public CA's certificate for the same names.
     #[error("has a new key, from a CA that is public or whose root is not in the file")]
     PublicCa,
-    #[error("is from the file's CA, but has a new key and is not for the same DNS names")]
+    #[error(
+        "is from the file's CA, but has a new key and is not for the same subject, DNS names and address"
+    )]
     OtherNames,
+    #[error("has a new key, and no DNS name that tells it from the CA's other servers")]
+    NoOwnName,
     /// The file may have been replaced because the earlier key leaked.
     #[error("is older than the one in the file (LND loads a new one only when it starts)")]
     Older,
@@ -24,7 +31,8 @@ pub(super) enum RefusedRenewal {
 pub(super) fn check(
     pins: &[CertificateDer<'static>],
     authorities: &RootCertStore,
-    presented: &[u8],
+    presented: &CertificateDer<'_>,
+    host: &ServerName<'_>,
 ) -> Result<(), RefusedRenewal> {
     let (cas, mut servers): (Vec<_>, Vec<_>) =
         pins.iter().filter_map(|pin| parse(pin)).partition(|pin| pin.is_ca());
@@ -39,16 +47,21 @@ pub(super) fn check(
     if !has_roots || authorities.roots.iter().any(|ca| is_public(&ca.subject)) {
         return Err(RefusedRenewal::PublicCa);
     }
-    let new_names = dns_names(&new);
-    servers.retain(|old| {
-        let names = dns_names(old);
-        !names.is_empty() && names.iter().all(|name| new_names.contains(name))
-    });
+    // A certificate with further names may be that of another service on the same machine.
+    let names = dns_names(&new);
+    servers.retain(|old| old.subject().as_raw() == new.subject().as_raw() && dns_names(old) == names);
+    let has_lost_host = !is_for(presented, host) && pins.iter().any(|pin| is_for(pin, host));
     match servers.iter().map(|old| old.validity().not_before).min() {
         None => Err(RefusedRenewal::OtherNames),
+        Some(_) if has_lost_host => Err(RefusedRenewal::OtherNames),
+        Some(_) if names.iter().all(|name| name.starts_with('*')) => Err(RefusedRenewal::NoOwnName),
         Some(issued) if new.validity().not_before < issued => Err(RefusedRenewal::Older),
         Some(_) => Ok(()),
     }
+}
+
+fn is_for(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
+    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, host).is_ok())
 }
 
 fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
@@ -56,8 +69,8 @@ fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
 }
 
 /// Omits `localhost`, which any server may have.
-fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let Ok(Some(extension)) = certificate.subject_alternative_name() else { return Vec::new() };
+fn dns_names(certificate: &X509Certificate<'_>) -> BTreeSet<String> {
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else { return BTreeSet::new() };
     let names = extension.value.general_names.iter().filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
         _ => None,

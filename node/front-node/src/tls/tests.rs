@@ -10,6 +10,7 @@ use std::time::Duration;
 type Ca = Issuer<'static, KeyPair>;
 
 const NO_CA: &str = "no CA in the file issued it";
+const OTHER_NAMES: &str = "not for the same subject, DNS names and address";
 
 fn authority(name: &str, parent: Option<&Ca>) -> (Certificate, Ca) {
     let mut subject = DistinguishedName::new();
@@ -40,12 +41,12 @@ fn issued(by: &Ca, hosts: &str) -> Certificate {
     issued_with(by, hosts, &KeyPair::generate().unwrap(), (2020, 2200))
 }
 
-/// Returns "accepted", or why a client of `alice.example` that has `file` refuses the chain `shown`.
+/// Returns "accepted", or why a client of 192.0.2.1 that has `file` refuses the chain `shown`.
 fn outcome(file: &[&Certificate], shown: &[&Certificate]) -> String {
     let pem: String = file.iter().map(|certificate| certificate.pem()).collect();
     let pins = PinnedCertificates::from_pem(pem.as_bytes()).unwrap();
     let shown: Vec<_> = shown.iter().map(|certificate| certificate.der().clone()).collect();
-    let name = ServerName::try_from("alice.example").unwrap();
+    let name = ServerName::try_from("192.0.2.1").unwrap();
     match pins.verify_server_cert(&shown[0], &shown[1..], &name, &[], UnixTime::now()) {
         Ok(_) => "accepted".to_owned(),
         Err(rustls::Error::InvalidCertificate(error)) => {
@@ -58,9 +59,9 @@ fn outcome(file: &[&Certificate], shown: &[&Certificate]) -> String {
 #[test]
 fn a_trusted_ca_validates_only_certificates_that_it_issued_for_this_host() {
     let (ca, issuer) = authority("own", None);
-    assert_eq!(outcome(&[&ca], &[&issued(&issuer, "alice.example")]), "accepted");
-    assert!(outcome(&[&ca], &[&issued(&issuer, "bob.example")]).contains("for another host"));
-    assert_eq!(outcome(&[&ca], &[&issued(&authority("own", None).1, "alice.example")]), NO_CA);
+    assert_eq!(outcome(&[&ca], &[&issued(&issuer, "192.0.2.1")]), "accepted");
+    assert!(outcome(&[&ca], &[&issued(&issuer, "192.0.2.2")]).contains("for another host"));
+    assert_eq!(outcome(&[&ca], &[&issued(&authority("own", None).1, "192.0.2.1")]), NO_CA);
 }
 
 #[test]
@@ -76,7 +77,7 @@ fn a_chain_with_a_private_root_accepts_only_renewals_for_the_same_names() {
 
     let dated = |years| issued_with(&issuer, "lnd.embassy", &KeyPair::generate().unwrap(), years);
     for (shown, expected) in [
-        (issued(&issuer, "other.embassy alice.example localhost 10.0.0.1"), "same DNS names"),
+        (issued(&issuer, "other.embassy 192.0.2.1 localhost 10.0.0.1"), OTHER_NAMES),
         (issued(&authority("intermediate", None).1, "lnd.embassy"), NO_CA),
         (dated((2019, 2200)), "is older"),
         (dated((2020, 2021)), "has expired"),
@@ -85,8 +86,24 @@ fn a_chain_with_a_private_root_accepts_only_renewals_for_the_same_names() {
         let text = outcome(&chain, &[&shown]);
         assert!(text.contains(expected), "{text}");
     }
-    let (local, neighbor) = (issued(&root_issuer, "localhost"), issued(&root_issuer, "localhost"));
-    assert!(outcome(&[&local, &root], &[&neighbor]).contains("same DNS names"));
+}
+
+#[test]
+fn a_chain_refuses_its_cas_certificate_for_another_service_or_host() {
+    let (root, issuer) = authority("root", None);
+    for (own, other, expected) in [
+        ("box.example", "box.example shop.example", OTHER_NAMES),
+        ("lnd 192.0.2.1", "lnd 192.0.2.2", OTHER_NAMES),
+        ("localhost", "localhost", "no DNS name"),
+        ("*.example.org", "*.example.org", "no DNS name"),
+    ] {
+        let text = outcome(&[&issued(&issuer, own), &root], &[&issued(&issuer, other)]);
+        assert!(text.contains(expected), "{other}: {text}");
+    }
+    let mut shop = CertificateParams::new(["box.example".to_owned()]).unwrap();
+    shop.distinguished_name.push(DnType::CommonName, "shop");
+    let shop = shop.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+    assert!(outcome(&[&issued(&issuer, "box.example"), &root], &[&shop]).contains(OTHER_NAMES));
 }
 
 #[test]
@@ -121,5 +138,5 @@ async fn a_connection_that_refuses_a_certificate_from_the_files_ca_names_the_cau
     let chain = [issued(&issuer, "lnd.embassy").pem(), root.pem()].concat();
     let connector = TlsNet.listener(&EndpointConfig { address, tls_cert: CertificateSource::Log(chain) });
     let text = connector.connect().await.err().unwrap().to_string();
-    assert!(text.contains("same DNS names") && text.contains("front-node join"), "{text}");
+    assert!(text.contains(OTHER_NAMES) && text.contains("front-node join"), "{text}");
 }
