@@ -78,7 +78,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
     let dir = Box::pin(proxy_dir::choose(&node, options, join_dir)).await?;
     let (mut document, mut record) =
         (Document::read(dir.join(CONFIG))?, Document::read(dir.join(SETUP_RECORD))?);
-    Box::pin(proxy_dir::claim(&node, &document, &mut record)).await?;
+    Box::pin(proxy_dir::claim(&node, &document, &mut record, join_dir)).await?;
     node.add_section(&mut document)?;
     let peer_warning = node.add_peer_address(&mut document);
     let (alias, host) = choose_names(options, &node, &document, &mut record)?;

@@ -63,9 +63,10 @@ async fn set_up_both(network: &Network, second: &Lnd) -> PathBuf {
 
     network.step("the second LND gets none of the first one's files, also if those are from 0.8.0");
     let into_first = format!("--dir={}", own_dir.display());
+    let forget_node = || fs::write(own_dir.join("setup.toml"), "[join]\nalias = 'alice'\n").unwrap();
     for is_recorded in [true, false] {
         if !is_recorded {
-            fs::write(own_dir.join("setup.toml"), "[join]\nalias = 'alice'\n").unwrap();
+            forget_node();
         }
         let output = set_up(network, "second", &[&lnd_dir, &second_conf, &into_first]).await;
         assert!(!output.done() && output.err.contains("is for another node"), "{output:?}");
@@ -89,6 +90,16 @@ async fn set_up_both(network: &Network, second: &Lnd) -> PathBuf {
     let output = set_up(network, "second", &[&lnd_dir, &lit, "--lnd-option=colour=red"]).await;
     assert!(output.out.contains("all files are up to date"), "{output:?}");
     assert!(output.err.contains("colour is ignored"), "{output:?}");
+
+    network.step("the join file identifies a proxy from 0.8.0 whose macaroons are no longer valid");
+    forget_node();
+    for name in ["mux-proxy.macaroon", "link.macaroon"] {
+        fs::copy(dir.join("mux-proxy-regtest").join(name), own_dir.join(name)).unwrap();
+    }
+    let output = set_up(network, "elsewhere", &[&lnd_dir]).await;
+    assert!(!output.done() && output.err.contains("next to its join file"), "{output:?}");
+    let output = set_up(network, "first", &[&lnd_dir]).await;
+    assert!(output.done() && output.out.contains("mux-proxy/link.macaroon"), "{output:?}");
     root.join("first/alice.join")
 }
 

@@ -22,6 +22,8 @@ pub(super) struct LndConf {
     pub(super) tls_key: PathBuf,
     pub(super) admin_macaroon: PathBuf,
     pub(super) ports: Vec<u16>,
+    /// Whether the data directory has several networks, and thus several LNDs.
+    pub(super) is_shared: bool,
     /// One sentence for each option that was given but is not used.
     pub(super) notes: Vec<String>,
 }
@@ -58,6 +60,7 @@ impl LndConf {
             tls_key: place(options, &dir, "tlskeypath", "tls.key"),
             admin_macaroon: admin_macaroon(options, &networks)?,
             ports,
+            is_shared: list(&networks).filter(|network| network.is_dir()).count() > 1,
             notes: options.notes.clone(),
         })
     }

@@ -14,10 +14,14 @@ pub(super) const METRICS: u16 = 9_102;
 /// The distance between candidates. Replicas, further LNDs and interceptors usually take the ports in between.
 const STEP: usize = 100;
 
+pub(super) fn join_files(dir: &Path) -> Vec<JoinFile> {
+    let paths = super::files::list(dir).filter(|path| path.extension().is_some_and(|end| end == "join"));
+    paths.filter_map(|path| JoinFile::read(&path).ok()).collect()
+}
+
 /// Returns the ports in the join files of `dir`, whose proxies may not be running yet.
 pub(super) fn of_join_files(dir: &Path) -> Vec<u16> {
-    let paths = super::files::list(dir).filter(|path| path.extension().is_some_and(|end| end == "join"));
-    paths.filter_map(|path| JoinFile::read(&path).ok()).flat_map(|join| join.ports).collect()
+    join_files(dir).into_iter().flat_map(|join| join.ports).collect()
 }
 
 /// Returns the ports of the proxies below a directory that several nodes may share.

@@ -7,7 +7,7 @@ use super::document::Document;
 use super::files::{absolute, at, is_same_file};
 use super::lnd_conf::LndConf;
 use super::node::{Backend, Node};
-use super::{CONFIG, SetupOptions};
+use super::{CONFIG, SetupOptions, cluster_listener, ports};
 use crate::left_journal::SETUP_RECORD;
 use anyhow::{anyhow, bail};
 use muxd_common::input::address::{Address, GRPC_PORT};
@@ -23,7 +23,7 @@ pub(super) async fn choose(node: &Node, options: &SetupOptions, current: &Path) 
     let mut doubt = None;
     for dir in candidates {
         let has_proxy = match Document::read(dir.join(CONFIG)) {
-            Ok(config) if !config.is_new() => is_own(node, &config).await,
+            Ok(config) if !config.is_new() => is_own(node, &config, &current).await,
             Err(why) if usual.contains(dir) => Err(why),
             _ => Ok(false),
         };
@@ -42,7 +42,7 @@ pub(super) async fn choose(node: &Node, options: &SetupOptions, current: &Path) 
     // CLN has one directory for each network, so another node there is this one's predecessor.
     let is_first_usable = match (&node.backend, Document::read(first.join(CONFIG))) {
         (Backend::Cln(_), _) => true,
-        (Backend::Lnd(_), Ok(config)) => is_own(node, &config).await.unwrap_or(false),
+        (Backend::Lnd(_), Ok(config)) => is_own(node, &config, &current).await.unwrap_or(false),
         (Backend::Lnd(_), Err(_)) => false,
     };
     let dir = if is_first_usable { first } else { second };
@@ -55,9 +55,14 @@ pub(super) async fn choose(node: &Node, options: &SetupOptions, current: &Path) 
 }
 
 /// Puts the node into `record`, unless the directory is another node's.
-pub(super) async fn claim(node: &Node, config: &Document, record: &mut Document) -> anyhow::Result<()> {
+pub(super) async fn claim(
+    node: &Node,
+    config: &Document,
+    record: &mut Document,
+    current: &Path,
+) -> anyhow::Result<()> {
     let identity = identity(node);
-    if is_own(node, config).await? {
+    if is_own(node, config, current).await? {
         return record.set("join", "node", identity);
     }
     let remedy = match record.string("join", "node").filter(|other| *other != identity) {
@@ -72,7 +77,7 @@ fn identity(node: &Node) -> String {
 }
 
 /// Returns whether the directory of `config` is unused or this node's. Fails if that is unclear.
-async fn is_own(node: &Node, config: &Document) -> anyhow::Result<bool> {
+async fn is_own(node: &Node, config: &Document, current: &Path) -> anyhow::Result<bool> {
     let record = Document::read(config.path.with_file_name(SETUP_RECORD))?;
     let is_recorded = record.string("join", "node").map(|recorded| recorded == identity(node));
     match (&node.backend, is_recorded) {
@@ -84,10 +89,15 @@ async fn is_own(node: &Node, config: &Document) -> anyhow::Result<bool> {
         (Backend::Lnd(_), Some(true)) => Ok(true),
         (Backend::Lnd(lnd), None) => {
             let is_accepted = Box::pin(lnd.accepts_any_macaroon(config)).await?;
-            is_own_without_record(config.is_new() || names(config, &lnd.conf), is_accepted).map_err(|why| {
+            let names_lnd = config.is_new() || names(config, &lnd.conf);
+            let is_confirmed = has_join_file(node, config, current) || has_no_rival(config, &lnd.conf);
+            is_own_without_record(names_lnd, is_accepted, is_confirmed).map_err(|why| {
                 let (record, identity) = (record.path.display(), identity(node));
                 let remedy =
-                    format!("if it is, add `node = \"{identity}\"` to the section [join] of {record}");
+                    format!(
+                    "if it is, run this command next to its join file, or add `node = \"{identity}\"` to the section \
+                     [join] of {record}"
+                );
                 at(
                     &config.path,
                     format!("cannot tell whether this proxy is this LND's, because {why}: {remedy}"),
@@ -106,9 +116,28 @@ fn names(config: &Document, lnd: &LndConf) -> bool {
             .is_some_and(|path| fs::read(path).ok() == fs::read(&lnd.tls_cert).ok())
 }
 
+/// Returns whether a join file in `current` has the node's key and the port of this proxy.
+pub(super) fn has_join_file(node: &Node, config: &Document, current: &Path) -> bool {
+    let Some(listen) = cluster_listener(config) else { return false };
+    ports::join_files(current).iter().any(|join| {
+        (join.pubkey, join.network) == (node.pubkey, node.network) && join.ports.contains(&listen.port())
+    })
+}
+
+/// Returns whether `config` uses the certificate file of this LND, which is the only one in its directory.
+fn has_no_rival(config: &Document, lnd: &LndConf) -> bool {
+    !lnd.is_shared && config.file("lnd", "tls_cert").is_some_and(|path| is_same_file(&path, &lnd.tls_cert))
+}
+
 /// Decides for a proxy that was written by hand or by 0.8.0. `is_accepted` is `None` if it has no macaroon to lose.
-fn is_own_without_record(names_lnd: bool, is_accepted: Option<bool>) -> Result<bool, &'static str> {
+/// `is_confirmed` decides if the address and the macaroons disagree, as after a revocation or a change of the port.
+fn is_own_without_record(
+    names_lnd: bool,
+    is_accepted: Option<bool>,
+    is_confirmed: bool,
+) -> Result<bool, &'static str> {
     match (names_lnd, is_accepted) {
+        (true, Some(false)) | (false, Some(true)) if is_confirmed => Ok(true),
         (true, Some(false)) => Err("its macaroons are another node's or were revoked"),
         (false, Some(true)) => Err("it has a macaroon of this LND, but another lnd.address or lnd.tls_cert"),
         _ => Ok(names_lnd),
@@ -120,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unrecorded_proxy_is_adopted_only_if_its_address_and_its_macaroons_agree() {
+    fn an_unrecorded_proxy_whose_address_and_macaroons_disagree_is_adopted_only_with_other_evidence() {
         for (names_lnd, is_accepted, expected) in [
             (true, Some(true), Some(true)),
             (true, None, Some(true)),
@@ -129,7 +158,20 @@ mod tests {
             (true, Some(false), None),
             (false, Some(true), None),
         ] {
-            assert_eq!(is_own_without_record(names_lnd, is_accepted).ok(), expected);
+            assert_eq!(is_own_without_record(names_lnd, is_accepted, false).ok(), expected);
+            assert_eq!(is_own_without_record(names_lnd, is_accepted, true), Ok(expected.unwrap_or(true)));
+        }
+    }
+
+    #[test]
+    fn a_proxy_can_be_another_lnds_once_the_directory_has_a_second_network() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("lnd.conf"), "adminmacaroonpath=/a").unwrap();
+        fs::write(dir.path().join(CONFIG), "[lnd]\ntls_cert = 'tls.cert'").unwrap();
+        let config = Document::read(dir.path().join(CONFIG)).unwrap();
+        for (network, expected) in [("mainnet", true), ("testnet", false)] {
+            fs::create_dir_all(dir.path().join("data/chain/bitcoin").join(network)).unwrap();
+            assert_eq!(has_no_rival(&config, &LndConf::read(dir.path(), &[]).unwrap()), expected);
         }
     }
 

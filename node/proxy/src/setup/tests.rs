@@ -86,6 +86,18 @@ async fn two_nodes_share_no_port_and_no_file() {
 }
 
 #[tokio::test]
+async fn a_join_file_identifies_only_the_proxy_of_its_own_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let (carol, dave) = (start_cln(dir.path(), "carol", "02"), start_cln(dir.path(), "dave", "03"));
+    let config = Document::read(run(&carol, dir.path()).await.unwrap().0.config).unwrap();
+    run(&dave, dir.path()).await.unwrap();
+    for (options, expected) in [(carol, true), (dave, false)] {
+        let node = Box::pin(Node::find(&options)).await.unwrap();
+        assert_eq!(proxy_dir::has_join_file(&node, &config, dir.path()), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_node_with_another_key_at_the_same_socket_changes_no_file_of_the_proxy() {
     let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (outcome, _) = run(&start_cln(dir.path(), "carol", "02"), dir.path()).await.unwrap();
