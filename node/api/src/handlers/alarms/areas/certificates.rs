@@ -81,7 +81,7 @@ fn of_date(facts: &ReplicaFacts, name: &str, end_ms: u64) -> Option<Finding> {
                 "A restart of a front node can lock the replicas out, because their copy of its certificate {name} {ends}, \
                  and LND replaces an expired one."
             );
-            let remedy = "If a CA issues the node's tls.cert, have it renewed. Otherwise delete tls.cert and tls.key, and \
+            let remedy = "If a CA issues the node's tls.cert, check that it is renewed. Otherwise delete tls.cert and tls.key, and \
                           restart the node. Then run `muxd setup` there, and pass the join file to `muxcli front-node join`.";
             CERTIFICATE_ENDS.raise(summary).remedy(remedy)
         }
