@@ -1629,6 +1629,10 @@ pub struct MessageTransport {
     /// The path key with which invoice requests arrive. The proxy drops messages with an unknown path key.
     #[prost(bytes = "bytes", tag = "2")]
     pub request_path_key: ::prost::bytes::Bytes,
+    /// The offers' `blinded_path` through this node, on which the proxy sends its probe requests. Replicas before 0.9.0 omit
+    /// it, and answer no probes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub request_path: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExchangeResponse {
@@ -1667,6 +1671,10 @@ pub struct MessageTransportStatus {
     /// Identifies this `Exchange` call.
     #[prost(uint64, tag = "3")]
     pub exchange_id: u64,
+    /// Why the last probe request got no reply, although the node takes messages. Empty if it got one, or if `problem` or
+    /// `warnings` say why none was sent. Proxies before 0.9.0 omit it.
+    #[prost(string, optional, tag = "4")]
+    pub trip_problem: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindMessageRouteRequest {
