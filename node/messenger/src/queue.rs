@@ -20,7 +20,7 @@ const REQUESTS_PER_SECOND: u32 = 40;
 const BYTES_PER_REQUEST: usize = 4_096;
 
 /// A burst is spread over at most this time, because answering it at once would take the replicas' CPUs from HTLCs.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(3);
+pub(crate) const TURN_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How many unconfirmed requests a replica may have. They fill only a small part of the HTTP/2 connection's window, which
 /// HTLCs may share.

@@ -4,6 +4,7 @@
 //! answers it with `SendMessage`. The path works if the node passes that reply to the proxy's peer.
 
 use crate::node::{MessageConnection, MessageNode, NodeProblem};
+use crate::queue::TURN_WAIT_MAX;
 use crate::transport::{Transport, report_queue_size};
 use futures::future::BoxFuture;
 use metrics::gauge;
@@ -36,8 +37,9 @@ const TESTS_PER_FULL_TEST: usize = 20;
 const PROBES: usize = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for sending a probe request, and again for its reply. The tries together outlast an election.
-const TRIP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for sending a probe request, and again for its reply. It exceeds the longest wait for a turn in the queue, and
+/// the tries together outlast an election.
+const TRIP_TIMEOUT: Duration = TURN_WAIT_MAX.saturating_add(Duration::from_secs(1));
 
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(3);
 

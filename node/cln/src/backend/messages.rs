@@ -34,8 +34,8 @@ const UNKNOWN_PEER: &str = "unknown next peer";
 const OLD_PLUGIN: &str =
     "this mux-cln-plugin carries no onion messages: install version 0.8.0 or later, and restart lightningd";
 
-const NO_PORT: &str = "the proxy cannot connect to Core Lightning as a peer: add a bind-addr that the proxy can reach, \
-    such as 127.0.0.1:9735";
+const NO_PORT: &str = "the proxy cannot connect to Core Lightning as a peer: add a bind-addr such as 127.0.0.1:9735, \
+    and run a proxy's container in Core Lightning's network namespace";
 const PEER_CLOSED: &str = "Core Lightning has closed the proxy's peer connection: check that no plugin refuses peers without a channel";
 
 /// CLN is on the proxy's host, and `muxcli offer add` waits for the connection.

@@ -7,7 +7,7 @@ use crate::transport::LINGER;
 use async_trait::async_trait;
 use exchange_request::Kind::{Attach, Done, TakesRequests};
 use exchange_response::Kind;
-use mux_proto::mux::proxy::v1::MessageTransport;
+use mux_proto::mux::proxy::v1::{MessageTransport, QueuedMessage};
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use muxd_offers::message::{Contents, open, relay, seal};
 use muxd_offers::transport::{probe_contents, request_path};
@@ -153,24 +153,23 @@ impl Replica {
     /// Answers probe requests until the next status arrives.
     async fn answer(&mut self, messenger: &Messenger) -> MessageTransportStatus {
         loop {
-            let request = match self.receive().await.unwrap() {
+            match self.receive().await.unwrap() {
                 Kind::Status(status) => return status,
-                Kind::Request(request) => request,
+                Kind::Request(request) => self.reply(messenger, request).await,
                 Kind::Reply(_) => panic!("a probe's reply has reached a replica"),
-            };
-            let message = OnionMessage::try_from(request.message.unwrap()).unwrap();
-            let received = open(cluster_keys().node_secret(), &message).unwrap();
-            assert_eq!(received.contents, probe_contents(&secret(TRANSPORT)));
-            let (path, contents) = (received.reply_path.unwrap(), Contents::InvoiceError(Vec::new()));
-            let reply = seal(&[public(NODE)], &path, &contents, None, &mut rand::rng()).unwrap();
-            self.requests.send(Done(request.id)).await.unwrap();
-            // The replies to several old probes may exceed the fake node's rate limit.
-            drop(
-                messenger
-                    .send(SendMessageRequest { message: Some(reply.into()), ..Default::default() })
-                    .await,
-            );
+            }
         }
+    }
+
+    async fn reply(&self, messenger: &Messenger, request: QueuedMessage) {
+        let message = OnionMessage::try_from(request.message.unwrap()).unwrap();
+        let received = open(cluster_keys().node_secret(), &message).unwrap();
+        assert_eq!(received.contents, probe_contents(&secret(TRANSPORT)));
+        let (path, contents) = (received.reply_path.unwrap(), Contents::InvoiceError(Vec::new()));
+        let reply = seal(&[public(NODE)], &path, &contents, None, &mut rand::rng()).unwrap();
+        self.requests.send(Done(request.id)).await.unwrap();
+        // The replies to several old probes may exceed the fake node's rate limit.
+        drop(messenger.send(SendMessageRequest { message: Some(reply.into()), ..Default::default() }).await);
     }
 
     /// Attaches a replica of 0.8.0, which gets no probe requests.
@@ -321,6 +320,16 @@ async fn a_path_works_despite_an_election_but_not_while_no_replica_answers() {
     sleep(Duration::from_secs(60)).await;
     let first = Replica::current(&messenger).await.answer(&messenger).await;
     assert_eq!(findings(first), "", "a later replica got an outdated result");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_path_works_if_its_probe_is_answered_after_the_longest_wait_in_the_queue() {
+    let (_node, messenger) = start();
+    let mut replica = Replica::current(&messenger).await;
+    let Some(Kind::Request(request)) = replica.receive().await else { panic!("expected a request") };
+    sleep(crate::queue::TURN_WAIT_MAX + Duration::from_millis(500)).await;
+    replica.reply(&messenger, request).await;
+    assert_eq!(findings(replica.status().await), "");
 }
 
 #[tokio::test(start_paused = true)]

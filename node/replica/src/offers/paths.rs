@@ -50,6 +50,16 @@ impl PathStatus {
         *self = Self { problem, warnings, relays, is_checked: true, exchange_id, failing_since };
     }
 
+    /// Turns the problem into a warning if the node relays messages, and only the probe request got no reply.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_failed_trip_as_warning(mut self) -> Self {
+        if self.relays && !self.problem.is_empty() {
+            self.warnings.push(std::mem::take(&mut self.problem));
+        }
+        self
+    }
+
     /// Returns whether the path has failed for longer than a restart of a replica or a proxy takes.
     #[doc(hidden)]
     pub fn is_down(&self) -> bool {

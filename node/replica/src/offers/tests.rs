@@ -331,6 +331,8 @@ async fn a_request_that_arrives_on_another_offers_path_gets_no_reply() {
 #[tokio::test(start_paused = true)]
 async fn a_probe_request_is_answered_only_if_it_is_the_proxys_and_only_through_its_node() {
     use muxd_offers::transport::{probe_request, request_path, transport_key};
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _metrics = metrics::set_default_local_recorder(&recorder);
     let replica = Replica::new();
     replica.add(&[1, 2]);
     replica.run_for(SECOND).await;
@@ -353,6 +355,9 @@ async fn a_probe_request_is_answered_only_if_it_is_the_proxys_and_only_through_i
     }
     assert_eq!(replica.proxies.at(1, |proxy| proxy.confirmed), 3);
     assert_eq!(replica.messenger.read(State::applied), applied);
+    let page = recorder.handle().render();
+    let counted: Vec<_> = page.lines().filter(|line| line.starts_with("mux_offer_requests_total")).collect();
+    assert_eq!(counted, [r#"mux_offer_requests_total{result="invalid"} 1"#], "only the forged probe counts");
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,9 +20,12 @@ use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
 /// Front nodes without peers. The third has no proxy.
+#[derive(Default)]
 struct IsolatedNodes {
     /// The nodes without a public channel.
     private: Vec<NodePubkey>,
+    /// The node whose probe requests get no reply.
+    flooded: Option<NodePubkey>,
 }
 
 #[tonic::async_trait]
@@ -32,8 +35,8 @@ impl MessageProxies for IsolatedNodes {
         node: NodePubkey,
         _: mpsc::Receiver<proxy::ExchangeRequest>,
     ) -> Result<BoxStream<'static, Result<proxy::ExchangeResponse, MessagingError>>, MessagingError> {
-        let status =
-            proxy::MessageTransportStatus { trip_problem: Some(String::new()), ..Default::default() };
+        let trip_problem = Some(if self.flooded == Some(node) { "no reply" } else { "" }.to_owned());
+        let status = proxy::MessageTransportStatus { trip_problem, ..Default::default() };
         let kind = Some(proxy::exchange_response::Kind::Status(status));
         let responses = stream::iter([Ok(proxy::ExchangeResponse { kind })]).chain(stream::pending());
         if node == front_node(3) { Err(MessagingError::NoProxy) } else { Ok(responses.boxed()) }
@@ -61,12 +64,12 @@ impl MessageProxies for IsolatedNodes {
 }
 
 async fn start() -> (Server, OfferServiceClient<AuthenticatedChannel>) {
-    start_with_private(Vec::new()).await
+    start_with(IsolatedNodes::default()).await
 }
 
-async fn start_with_private(private: Vec<NodePubkey>) -> (Server, OfferServiceClient<AuthenticatedChannel>) {
+async fn start_with(nodes: IsolatedNodes) -> (Server, OfferServiceClient<AuthenticatedChannel>) {
     let server = Server::start_with(ServerOptions { front_nodes: 3, ..ServerOptions::default() }).await;
-    server.context.serve_offers(Arc::new(IsolatedNodes { private }));
+    server.context.serve_offers(Arc::new(nodes));
     let client = OfferServiceClient::new(server.link().await);
     (server, client)
 }
@@ -140,6 +143,21 @@ async fn creating_an_offer_with_a_quantity_warns_that_some_wallets_cannot_pay_it
 }
 
 #[tokio::test]
+async fn a_node_whose_probe_gets_no_reply_is_last_in_a_new_offer_and_is_reported() {
+    let nodes = IsolatedNodes { private: Vec::new(), flooded: Some(front_node(1)) };
+    let (_server, mut client) = start_with(nodes).await;
+    for (named, expected) in [(vec![], "n2,n1"), (vec!["n1", "n2"], "n2,n1"), (vec!["n1"], "n1")] {
+        let front_nodes = named.into_iter().map(str::to_owned).collect();
+        let request = CreateOfferRequest { front_nodes, ..Default::default() };
+        let CreateOfferResponse { offer, warnings } =
+            client.create_offer(request).await.unwrap().into_inner();
+        let aliases: Vec<_> = offer.unwrap().paths.into_iter().map(|path| path.alias).collect();
+        assert_eq!(aliases.join(","), expected);
+        assert!(warnings.iter().any(|one| one == "n1: no reply"), "{warnings:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_node_without_a_public_channel_is_used_only_if_named_or_without_alternative_and_always_reported() {
     for (private, named, paths, working, warning) in [
         (vec![1], vec![], 1, vec!["n2"], "n1 is left out: the node has no public channel"),
@@ -147,7 +165,8 @@ async fn a_node_without_a_public_channel_is_used_only_if_named_or_without_altern
         (vec![1], vec!["n1"], 1, vec![], "n1: the node has no public channel"),
         (vec![1, 2], vec![], 2, vec![], "n2: the node has no public channel"),
     ] {
-        let (_server, mut client) = start_with_private(private.into_iter().map(front_node).collect()).await;
+        let private = private.into_iter().map(front_node).collect();
+        let (_server, mut client) = start_with(IsolatedNodes { private, flooded: None }).await;
         let front_nodes = named.into_iter().map(str::to_owned).collect();
         let request = CreateOfferRequest { front_nodes, ..Default::default() };
         let CreateOfferResponse { offer, warnings } =

@@ -51,7 +51,9 @@ pub(super) async fn create(
         None => {
             // Refuse invalid terms before any proxy has to connect.
             record(context, &request, owner, nonce, vec![context.keys.node_pubkey()])?;
-            let nodes = choose_nodes(context, &named, deadline).await?;
+            let mut nodes = choose_nodes(context, &named, deadline).await?;
+            // The best is first, because Core Lightning tries only one.
+            nodes.sort_by_cached_key(|node| audience(&context.offer_path(node)));
             let record = record(context, &request, owner, nonce, nodes)?;
             let offer =
                 registry::commit(context, OfferCommand::Put(record.clone()), &record, deadline).await?;
@@ -166,7 +168,7 @@ fn audience(path: &OfferPath) -> Audience {
     }
 }
 
-/// Returns the named nodes or else a selection. The best is first, because Core Lightning tries only one.
+/// Returns the named nodes or else a selection.
 async fn choose_nodes(
     context: &Context,
     named: &[NodePubkey],
@@ -177,7 +179,7 @@ async fn choose_nodes(
         nodes = context.read_cluster(|state| state.active_front_nodes().map(|front| front.node).collect());
     }
     context.check_offer_paths(nodes.clone(), deadline).await;
-    let mut paths: Vec<_> = nodes.into_iter().map(|node| (node, context.offer_path(&node))).collect();
+    let mut paths: Vec<_> = nodes.into_iter().map(|node| (node, context.candidate_path(&node))).collect();
     let best = paths.iter().map(|(_, path)| audience(path)).min().unwrap_or(Audience::Nobody);
     if best == Audience::Nobody {
         let causes: Vec<_> =
@@ -192,8 +194,7 @@ async fn choose_nodes(
         )));
     }
     if !named.is_empty() {
-        paths.sort_by_key(|(_, path)| audience(path));
-        return Ok(paths.into_iter().map(|(node, _)| node).collect());
+        return Ok(named.to_vec());
     }
     paths.retain(|(_, path)| audience(path) == best);
     let facts = context.node_facts();

@@ -8,6 +8,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::offers::StoredOffer;
 use mux_raft::types::NodePubkey;
 use muxd_replica::link::Visibility;
+use muxd_replica::offers::PathStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,6 +41,20 @@ impl Context {
     }
 
     pub(in crate::handlers) fn offer_path(&self, node: &NodePubkey) -> OfferPath {
+        self.describe_path(node, self.path_status(node))
+    }
+
+    /// Describes a path for the selection of a new offer's nodes. That selection is permanent, so strangers must not be
+    /// able to exclude a node by displacing its probe requests.
+    pub(super) fn candidate_path(&self, node: &NodePubkey) -> OfferPath {
+        self.describe_path(node, self.path_status(node).map(PathStatus::with_failed_trip_as_warning))
+    }
+
+    fn path_status(&self, node: &NodePubkey) -> Option<PathStatus> {
+        self.offers.get()?.path(node)
+    }
+
+    fn describe_path(&self, node: &NodePubkey, status: Option<PathStatus>) -> OfferPath {
         let (alias, is_member) = self.read_cluster(|state| {
             let known = state.all_front_nodes().find(|front| front.node == *node);
             (
@@ -47,7 +62,7 @@ impl Context {
                 state.front_node(node).is_some(),
             )
         });
-        let (problem, warnings) = match self.offers.get().and_then(|messenger| messenger.path(node)) {
+        let (problem, warnings) = match status {
             _ if !is_member => (REMOVED.into(), Vec::new()),
             Some(status) => (status.problem, status.warnings),
             None => ("the path is not in use, so it has not been tested".into(), Vec::new()),
