@@ -1,7 +1,11 @@
 //! Connects to the first replica that responds, and fails over to the next replica when a call fails.
 
+mod settings;
+
+pub(super) use settings::certificate;
+
 use super::args::ConnectionArgs;
-use super::endpoint::{CertificateTrust, ClientCertificate, ReplicaEndpoint};
+use super::endpoint::{CertificateTrust, ReplicaEndpoint};
 use super::failover::{CallEffect, Failover, FailoverAction};
 use super::failure::{Failure, client_certificate_remedy};
 use futures::{StreamExt as _, stream::FuturesUnordered};
@@ -22,26 +26,20 @@ use mux_proto::mux::v1::paying_node_service_client::PayingNodeServiceClient;
 use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
-use mux_raft::text_file;
-use muxd_api::handlers::{AdminToken, METADATA_KEY};
-use muxd_common::config::FileChecker;
+use muxd_api::handlers::METADATA_KEY;
 use muxd_common::connect_error;
 use muxd_common::error_chain::chain;
 use muxd_common::input::address::{Address, AddressError, GRPC_PORT};
-use muxd_common::input::{encoded, mask};
 use muxd_lightning::keys::ClusterKeys;
-use muxd_replica::certificates::Certificate;
-use muxd_replica::config::{ApiAuth, Config, Security};
-use muxd_replica::macaroon::{Bakery, Standard};
+use muxd_replica::macaroon::Bakery;
+use settings::{ConnectionSettings, ONE_TIME_ROOT_KEYS, metadata, under_new_root_key};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
-use zeroize::Zeroizing;
 
 /// Timeout for connecting to one replica, including the handshake. The address may belong to another service that never
 /// responds.
@@ -56,9 +54,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Ports to try for an address without a port: the replicas' default port, then the usual port of a load balancer.
 const PORTS: [u16; 2] = [GRPC_PORT, 443];
-
-/// The root keys of the macaroons that `--config` derives for one command. The audit log shows them as 13 digits.
-const ONE_TIME_ROOT_KEYS: std::ops::Range<u64> = 9_000_000_000_000..10_000_000_000_000;
 
 /// Short names of the generated clients, for use with [`Client::call`].
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
@@ -431,135 +426,6 @@ async fn reach(endpoints: &mut [ReplicaEndpoint], limit: Option<Duration>) -> Re
         errors.push(format!("{}: {why}", endpoint.address()));
     }
     Err(errors)
-}
-
-/// The resolved connection settings: addresses, trusted certificates and macaroon.
-struct ConnectionSettings {
-    rpc: Vec<String>,
-    trust: CertificateTrust,
-    certificate_file: PathBuf,
-    own: Option<ClientCertificate>,
-    macaroon: Option<MetadataValue<Ascii>>,
-    /// Present if the macaroon is derived from the seed.
-    bakery: Option<Bakery>,
-}
-
-impl ConnectionSettings {
-    /// Resolves the settings. Flags and environment variables take precedence over `--config`.
-    fn of(target: &ConnectionArgs) -> Result<Self, Failure> {
-        let parts = target.config.as_ref().map(|path| Config::parse_parts(path, &[])).transpose();
-        let (config, security) = parts.map_err(|error| Failure::Usage(error.to_string()))?.unzip();
-        let (config, security) =
-            (config.map(Config::with_renewed_certificates), security.unwrap_or_default());
-        let own = client_certificate(target, config.as_ref().filter(|_| security.client_ca.is_some()))?;
-        let rpc = if target.rpc.is_empty() {
-            config.as_ref().map(|config| vec![local_address(config)]).ok_or_else(|| missing("--rpc"))?
-        } else {
-            target.rpc.clone()
-        };
-        let (trust, certificate_file) = match (&target.tls_cert, &config) {
-            (Some(path), _) => (CertificateTrust::Issuers(certificate(path)?), path.clone()),
-            (None, Some(config)) => (own_certificate(&config.api.tls_cert)?, config.api.tls_cert.clone()),
-            (None, None) => return Err(missing("--tls-cert")),
-        };
-        let (macaroon, bakery) = match (&target.macaroon, &config) {
-            (Some(path), _) => (Some(metadata(&encoded::macaroon(&read("--macaroon", path)?))?), None),
-            (None, Some(config)) if config.api.auth != ApiAuth::None => {
-                let (macaroon, bakery) = derived(config, &security)?;
-                (Some(macaroon), Some(bakery))
-            }
-            // Send no macaroon. Only a cluster with api.auth = "none" accepts such a call.
-            (None, _) => (None, None),
-        };
-        Ok(Self { rpc, trust, certificate_file, own, macaroon, bakery })
-    }
-}
-
-/// Returns the client certificate from the flags. The default is the Raft certificate of `replica`.
-fn client_certificate(
-    target: &ConnectionArgs,
-    replica: Option<&Config>,
-) -> Result<Option<ClientCertificate>, Failure> {
-    let (cert, key) = match (&target.tls_client_cert, &target.tls_client_key, replica) {
-        (Some(cert), Some(key), _) => (("--tls-client-cert", cert), ("--tls-client-key", key)),
-        (None, None, Some(Config { raft, .. })) => {
-            (("raft.tls_cert", &raft.tls_cert), ("raft.tls_key", &raft.tls_key))
-        }
-        (None, None, None) => return Ok(None),
-        _ => {
-            return Err(Failure::Usage(
-                "pass both --tls-client-cert and --tls-client-key, or neither".into(),
-            ));
-        }
-    };
-    let mut files = FileChecker::default();
-    files.key_pair(cert, key);
-    match files.problems.first() {
-        Some(problem) => {
-            Err(Failure::Usage(format!("{}: {}: {}", problem.key, problem.wrong, problem.remedy)))
-        }
-        None => Ok(Some(ClientCertificate { cert: cert.1.clone(), key: key.1.clone() })),
-    }
-}
-
-pub(super) fn certificate(path: &Path) -> Result<Vec<u8>, Failure> {
-    Ok(text_file::pem(&read("--tls-cert", path)?).into_owned())
-}
-
-/// Returns how to verify the local replica's TLS certificate. A certificate from another issuer than the cluster's
-/// API CA is pinned, because that issuer may have other customers and the certificate may not cover the local address.
-fn own_certificate(path: &Path) -> Result<CertificateTrust, Failure> {
-    let pem = certificate(path)?;
-    let issued = x509_parser::pem::parse_x509_pem(&pem).is_ok_and(|(_, first)| {
-        first.parse_x509().is_ok_and(|certificate| certificate.issuer() != certificate.subject())
-    });
-    let is_pinned = issued && !Certificate::all_in(&pem).iter().any(Certificate::is_api_ca);
-    Ok(if is_pinned { CertificateTrust::Exactly(path.to_owned()) } else { CertificateTrust::Issuers(pem) })
-}
-
-fn local_address(config: &Config) -> String {
-    let listen = config.api.listen;
-    if listen.ip().is_unspecified() { format!("127.0.0.1:{}", listen.port()) } else { listen.to_string() }
-}
-
-/// Derives an operator's credential from the seed and the replica's newest credential key.
-fn derived(config: &Config, security: &Security) -> Result<(MetadataValue<Ascii>, Bakery), Failure> {
-    let seed = security
-        .seed(config)
-        .map_err(|error| Failure::Usage(format!("{error}; alternatively, pass --macaroon")))?;
-    let keys = config.keyring(Arc::new(ClusterKeys::derive(&seed))).newest_keys();
-    let bakery = Bakery::new(&keys);
-    let macaroon = if security.admin_token {
-        AdminToken::derive(&keys).to_file_bytes()
-    } else {
-        under_new_root_key(&bakery).1
-    };
-    Ok((metadata(&macaroon)?, bakery))
-}
-
-/// Bakes an administrator's macaroon. A new root key cannot have been revoked, so the seed always gives access.
-fn under_new_root_key(bakery: &Bakery) -> (u64, Zeroizing<Vec<u8>>) {
-    let root_key = rand::random_range(ONE_TIME_ROOT_KEYS);
-    (root_key, bakery.bake(root_key, &Standard::Admin.permissions(), &rand::random()).to_bytes())
-}
-
-/// Encodes a macaroon as gRPC metadata, marked as sensitive so that it is never printed.
-fn metadata(macaroon: &[u8]) -> Result<MetadataValue<Ascii>, Failure> {
-    let mut value: MetadataValue<Ascii> = hex::encode(macaroon)
-        .parse()
-        .map_err(|_| Failure::Usage("--macaroon: cannot encode the file as gRPC metadata".into()))?;
-    value.set_sensitive(true);
-    Ok(value)
-}
-
-fn read(flag: &str, path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| Failure::Usage(format!("{flag} {}: {error}", mask::path(path))))
-}
-
-fn missing(flag: &str) -> Failure {
-    Failure::Usage(format!(
-        "{flag} is missing: pass --rpc and --tls-cert (and --macaroon), or --config muxd.toml"
-    ))
 }
 
 /// Describes a failed connection, with a remedy if the cause is a known one.
