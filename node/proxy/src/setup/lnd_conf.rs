@@ -81,7 +81,8 @@ fn place(options: &mut Options, dir: &Path, key: &str, name: &str) -> PathBuf {
     let usual = dir.join(name);
     let Some(path) = options.existing_path(key) else { return usual };
     // Without the usual file, LND runs in its default directory, and `dir` only has its configuration.
-    if dir.ends_with(".lnd") || is_same_file(dir, &absolute(Path::new("~/.lnd"))) || !usual.exists() {
+    let has_default_name = dir.file_name().is_some_and(|last| last == ".lnd");
+    if has_default_name || is_same_file(dir, &absolute(Path::new("~/.lnd"))) || !usual.exists() {
         return path;
     }
     if !is_same_file(&path, &usual) {
