@@ -119,7 +119,8 @@ def test_lost_region_is_restored_from_s3_and_its_returning_node_completes_the_bo
         kubectl.apply(*kept)
         restored = restore_from_recovery_file(release, replay)
         output = kubectl("logs", "job/mux-b-restore", "--container=restore")
-        assert "GAP alice," in output and "GAP bob," not in output and "not fenced at alice." in output, output
+        assert "GAP alice," in output and "GAP bob," not in output and "not fenced at alice (" in output, output
+        assert "), bob (" not in output, output
         restored.upgrade("replicas=1", wait=False)
         in_doubt = until("the held HTLC is in doubt", lambda: restored.muxcli("status")["restoration"]["in_doubt"], 240)
         assert until("the wait for alice ends", lambda: restored.muxcli("restore", "accept"))["given_up"] == in_doubt

@@ -206,7 +206,7 @@ async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_covers_the_time_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_the_proxy_is_a_gap_if_the_node_has_another_endpoint_that_is_down() {
+async fn a_restore_reports_a_gap_and_a_missing_fence_if_the_node_has_another_endpoint_that_is_down() {
     let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
     let backup = world.covering_backup().await;
     world.cluster.lose_replicas().await.unwrap();
@@ -218,7 +218,8 @@ async fn a_restart_of_the_proxy_is_a_gap_if_the_node_has_another_endpoint_that_i
     let endpoints = config["front_nodes"][ALICE]["endpoints"].as_array_mut().unwrap();
     let mut unreachable = endpoints[0].clone();
     assert_eq!(unreachable["address"].as_str(), Some(&*alice.reached.to_string()));
-    unreachable["address"] = ports::free(1).unwrap()[0].to_string().into();
+    let address = ports::free(1).unwrap()[0].to_string();
+    unreachable["address"] = address.clone().into();
     endpoints.push(unreachable);
     std::fs::write(&file, toml::to_string(&config).unwrap()).unwrap();
 
@@ -228,6 +229,15 @@ async fn a_restart_of_the_proxy_is_a_gap_if_the_node_has_another_endpoint_that_i
         !output.lines().any(|line| line.contains("GAP bob") && line.contains("another endpoint")),
         "{output}"
     );
+
+    world.step("the restore and the status name only that endpoint as not fenced");
+    assert!(output.contains(&format!("not fenced at alice ({address}).")), "{output}");
+    let summary = format!("at alice, because no fence is confirmed at its endpoint {address}.");
+    wait_until("the status names the endpoint", || async {
+        let status = world.cluster.muxcli(0, &["status"]).await.ok()?.out;
+        (status.contains(&summary) && status.matches("no fence is confirmed").count() == 1).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

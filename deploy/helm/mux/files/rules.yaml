@@ -455,8 +455,8 @@ groups:
 
       - alert: MuxGuaranteeOff
         expr: |
-          max by (job, namespace, cause) (mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",isolated=""}
-          or mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          max by (job, namespace, cause) (mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint",isolated=""}
+          or mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint"} unless on (job, namespace) mux_raft_has_quorum == 1)
           or (max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0)
           and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 15m

@@ -58,6 +58,7 @@ pub struct Links {
     running: Arc<RwLock<BTreeMap<NodePubkey, RunningLink>>>,
     node_locks: Arc<NodeLocks>,
     zones: Zones,
+    verdicts: FenceVerdicts,
     draining: watch::Sender<bool>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -115,6 +116,7 @@ impl Links {
             running: Arc::default(),
             node_locks: Arc::default(),
             zones: Zones::new(config.assign.zones.clone()),
+            verdicts: FenceVerdicts::default(),
             draining: watch::Sender::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -125,7 +127,7 @@ impl Links {
             consensus,
             screener,
             wiring,
-            verdicts: FenceVerdicts::default(),
+            verdicts: links.verdicts.clone(),
         };
         let (draining, stop) = (links.draining.subscribe(), links.stop.clone());
         let (config, consensus) = (Arc::clone(&shared.config), Arc::clone(&shared.consensus));
@@ -253,6 +255,21 @@ impl Links {
     #[doc(hidden)]
     pub fn may_have_fence(&self) -> bool {
         self.views().iter().any(|view| !matches!(view.fence, FenceView::Absent))
+    }
+
+    /// Returns the alias and address of each endpoint at which no fence has admitted this replica since it started.
+    /// Omits nodes with one endpoint, whose view shows the fence.
+    #[doc(hidden)]
+    pub fn unconfirmed_fences(&self) -> Vec<(String, String)> {
+        let mut found = Vec::new();
+        for front in self.front_nodes().into_iter().filter(|front| front.endpoints.len() > 1) {
+            for endpoint in front.endpoints {
+                if !self.verdicts.is_current(front.node, &endpoint.address) {
+                    found.push((front.alias.clone(), endpoint.address));
+                }
+            }
+        }
+        found
     }
 
     /// Returns once a front node has confirmed that it serves this cluster. A node without a fence serves every cluster.

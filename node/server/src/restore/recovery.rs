@@ -45,8 +45,8 @@ pub struct Recovered {
     pub newest_key: u32,
     /// The aliases of the front nodes that may have seen later entries than the state has.
     pub incomplete: Vec<String>,
-    /// The aliases of the front nodes through which an earlier cluster can still act.
-    pub unfenced: Vec<String>,
+    /// The alias and address of each endpoint through which an earlier cluster can still act.
+    pub unfenced: Vec<(String, String)>,
     /// The aliases of the front nodes that were not contacted, because their address in the backup may be forged.
     pub unconfirmed: Vec<String>,
     /// The alias of a front node that a cluster with a quorum uses.
@@ -95,15 +95,16 @@ impl JournalSources<'_> {
         let (mut unfenced, mut incomplete, mut complete_payers) = (Vec::new(), Vec::new(), BTreeSet::new());
         for front in self.fronts(state).into_values() {
             let mut endpoints = front.endpoints.iter().map(|endpoint| (front.node, endpoint.address.clone()));
-            let is_fenced = endpoints.clone().all(|endpoint| fences.fenced.contains(&endpoint));
-            if is_fenced
+            let open: Vec<_> =
+                endpoints.clone().filter(|endpoint| !fences.fenced.contains(endpoint)).collect();
+            if open.is_empty()
                 && endpoints.all(|one| logs.get(&one).is_some_and(|copy| self.has_all_of(state, copy)))
             {
                 complete_payers.insert(front.node);
             } else {
                 incomplete.push(front.alias.clone());
             }
-            unfenced.extend((!is_fenced).then_some(front.alias));
+            unfenced.extend(open.into_iter().map(|(_, address)| (front.alias.clone(), address)));
         }
 
         let time = RestoreClock::read(self, state, clock).await;

@@ -82,7 +82,8 @@ impl Disaster {
         }
         let start = self.now + random::time_in(&mut self.rng, &(0..=12_000));
         self.old.running = Some((start, start + random::time_in(&mut self.rng, &(4_000..=15_000))));
-        for lnd in self.lnds.iter().filter(|lnd| !recovered.unfenced.iter().any(|alias| alias == lnd.alias()))
+        for lnd in
+            self.lnds.iter().filter(|lnd| !recovered.unfenced.iter().any(|(alias, _)| alias == lnd.alias()))
         {
             let htlcs = lnd.running().into_iter().flat_map(|node| node.ledger().htlcs);
             let keys = htlcs.map(|htlc| CircuitKey {

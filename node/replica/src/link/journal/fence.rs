@@ -63,6 +63,11 @@ impl FenceVerdicts {
         all.values().find(|(verdict, ..)| verdicts.contains(verdict)).map(|(_, alias, _)| alias.clone())
     }
 
+    /// Returns whether the proxy at this endpoint last said that it serves this cluster.
+    pub(in crate::link) fn is_current(&self, node: NodePubkey, endpoint: &str) -> bool {
+        matches!(self.0.lock().get(&(node, endpoint.to_owned())), Some((Verdict::Current, ..)))
+    }
+
     fn holds_a_node(&self) -> bool {
         self.find(&[Verdict::Current]).is_some()
     }

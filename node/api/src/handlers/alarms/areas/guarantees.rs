@@ -1,13 +1,15 @@
 //! The guarantees that do not hold. `handlers::guarantees` has most causes, because invoices warn of them too.
 
 use super::*;
+use muxd_replica::link::Links;
 
 entries! {
-    // A cluster without proxies is a supported set-up, so that cause fires no alert.
+    // A cluster without proxies is a supported set-up, so that cause fires no alert. Nor does a standby's fence, which
+    // only a failover can set.
     GUARANTEE_OFF = Entry::warning("MuxGuaranteeOff", &[Area::Guarantees], "Run `muxcli status`, which gives the remedy for each cause.")
         .needs(&[Need::Reports, Need::Node])
         .alert(15 * MINUTE, &[Label::Cause], "{job}: a guarantee does not hold ({cause}); muxcli status gives the remedy")
-        .only(r#"cause!="no_proxy""#)
+        .only(r#"cause!="no_proxy",cause!="unfenced_endpoint""#)
         .old_query(r#"max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0"#);
 }
 
@@ -30,5 +32,24 @@ fn of_replica(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
     };
     let mut findings = context.guarantee_findings();
     findings.extend(context.joined.get().into_iter().flat_map(|joined| joined.missing()).map(raise));
+    findings.extend(of_fences(context));
     findings.into_iter().map(|one| if is_joining { one.expected(true) } else { one }).collect()
+}
+
+/// A restore cannot fence the proxy of a standby LND, which has no means to check a macaroon. The texts do not name this
+/// replica, so that the overview merges the reports of all replicas.
+fn of_fences(context: &Context) -> Vec<Finding> {
+    let is_restored = context.read_cluster(|state| state.fence_token().counter > 0);
+    let links = context.running_links.get().filter(|_| is_restored);
+    let raise = |(alias, address): (String, String)| {
+        let summary = format!(
+            "The cluster from before the restore could settle and pay at {alias}, because no fence is confirmed at its \
+             endpoint {address}."
+        );
+        let remedy = "Make sure that no old replica runs again. A standby's proxy is fenced only after a failover to it, and \
+                      only while the old cluster has no quorum.";
+        let finding = GUARANTEE_OFF.raise(summary).about(Label::Cause, "unfenced_endpoint");
+        finding.about(Label::Node, &alias).remedy(remedy)
+    };
+    links.map(Links::unconfirmed_fences).unwrap_or_default().into_iter().map(raise).collect()
 }
