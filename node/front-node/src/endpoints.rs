@@ -17,6 +17,10 @@ const GET_INFO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between checks whether a proxy has become reachable, while the replica is connected directly to LND.
 const PROXY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The binary gRPC header with which `AddFrontNode` warns of an endpoint, once for each.
+#[doc(hidden)]
+pub const ENDPOINT_WARNING: &str = "mux-endpoint-warning-bin";
+
 /// Opens connections to one front node. Later connections resume the TLS sessions of earlier ones.
 pub struct Dialer {
     config: FrontNodeConfig,
@@ -85,6 +89,35 @@ impl Dialer {
             endpoint: self.config.alias.clone(),
             reason: "no endpoint is configured".into(),
         }))
+    }
+
+    /// Returns the address and the fault of each endpoint that is neither usable nor a standby of LND's leader election.
+    /// A standby answers only `GetState`, so its identity and the macaroon remain unchecked.
+    ///
+    /// Skips the endpoint `in_use`, and a node with one endpoint, which [`Self::attach`] checks.
+    #[doc(hidden)]
+    pub async fn faulty_endpoints(&self, in_use: Option<&str>, limit: Duration) -> Vec<(String, String)> {
+        let mut checks = Vec::new();
+        for (address, listener) in &self.listeners {
+            if self.listeners.len() > 1 && in_use != Some(address.as_str()) {
+                checks.push(Box::pin(self.fault_of(address, &**listener, limit)));
+            }
+        }
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    async fn fault_of(
+        &self,
+        address: &str,
+        listener: &dyn LndListener,
+        limit: Duration,
+    ) -> Option<(String, String)> {
+        let why = match timeout(limit, self.try_one(address, listener)).await {
+            Ok(Ok(_) | Err(LndError::NotActive { state: "WAITING_TO_START", .. })) => return None,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no response within {} ms", limit.as_millis()),
+        };
+        Some((address.to_owned(), why))
     }
 
     /// Allows a direct connection to a node whose proxy is down, unless that would bypass the proxy's other

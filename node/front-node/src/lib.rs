@@ -55,7 +55,7 @@ pub use client::{JournalReader, check_time_caveat};
 pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;
-pub use endpoints::{Dialer, EndpointConnection};
+pub use endpoints::{Dialer, ENDPOINT_WARNING, EndpointConnection};
 pub use error::{
     LndError, NO_RECORDS, Outage, RENEW_JOIN_FILE, Refusal, are_macaroons_disabled, is_macaroon_missing,
     is_no_route,

@@ -84,6 +84,32 @@ async fn front_nodes_are_added_disabled_and_removed_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn add_and_doctor_warn_of_each_endpoint_that_fails_although_another_works() {
+    let world = TestCluster::start(|options| (options.lnds, options.spare_lnds) = (3, 1)).await;
+    let (carol, bob) = (&world.cluster.lnds[CAROL], world.cluster.lnds[BOB].grpc);
+    let dead = mux_testbed::cluster::ports::free(1).unwrap()[0];
+    let endpoints = format!("--endpoint {} --endpoint {bob} --endpoint {dead}", carol.grpc);
+    let command = format!("front-node add {} --alias carol {endpoints}", carol.node);
+    let mut arguments: Vec<_> = command.split(' ').collect();
+    arguments.extend(["--lnd-cert", carol.tls_cert.to_str().unwrap()]);
+    arguments.extend(["--lnd-macaroon", carol.macaroon.to_str().unwrap()]);
+    let causes = [format!("the certificate that {bob} presents"), format!("cannot reach {dead}")];
+    let has_causes = |text: &str| causes.iter().all(|cause| text.contains(cause.as_str()));
+
+    let added = wait_until("the feature level allows adding a node", || async {
+        world.cluster.muxcli(0, &arguments).await.ok().filter(|output| output.code == Some(0))
+    })
+    .await;
+    assert!(has_causes(&added.err) && added.err.matches("could not fail over").count() == 2, "{added:?}");
+    wait_until("the doctor gives both causes", || async {
+        let report = world.cluster.muxcli(0, &["doctor"]).await.ok()?.out;
+        (has_causes(&report) && report.matches("could not follow a failover of carol").count() >= 2)
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_removing_a_front_node_fails_all_parts_of_a_payment_held_there() {
     let mut world = TestCluster::start(|options| {
         options.lnds = 3;

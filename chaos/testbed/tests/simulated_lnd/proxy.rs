@@ -351,3 +351,17 @@ async fn a_replica_never_bypasses_a_known_proxy_that_has_other_interceptors() {
     assert!(refused.to_string().contains("would bypass the proxy's other interceptors"), "{refused}");
     wait(&node, |state| !state.interceptor_connected).await;
 }
+
+#[tokio::test]
+async fn a_standby_and_its_proxy_pass_the_check_of_the_endpoints_until_the_proxy_stops() {
+    let node = Server::start(Config { standby: true, ..Config::new("alice") }).await.unwrap();
+    let proxy = launch(&node).await;
+    let (dialer, address) =
+        (dialer(&node, &proxy, &VerifiedNodes::default()), proxy.addresses()[0].to_string());
+    let passes = || async { dialer.faulty_endpoints(None, SOON).await.is_empty().then_some(()) };
+    mux_testbed::cluster::until("both endpoints pass", SOON, passes).await.unwrap();
+    proxy.stop().await;
+    let faults = dialer.faulty_endpoints(None, SOON).await;
+    assert!(matches!(&faults[..], [(faulty, _)] if *faulty == address), "{faults:?}");
+    assert!(dialer.faulty_endpoints(Some(address.as_str()), SOON).await.is_empty());
+}

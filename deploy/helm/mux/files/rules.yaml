@@ -314,7 +314,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: replica {{ or $labels.instance $labels.peer }} cannot use LND {{ $labels.node }}"
+          summary: "{{ $labels.job }}: replica {{ or $labels.instance $labels.peer }} cannot use an endpoint of LND {{ $labels.node }}"
           runbook_url: deploy/runbooks/MuxLinkDown.md
 
       - alert: MuxProxyAway

@@ -32,6 +32,7 @@ use muxd_replica::{NodeWiring, audit};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tonic::metadata::BinaryMetadataValue;
 use tonic::{Request, Response, Status};
 
 const ENDPOINTS_MAX: usize = 8;
@@ -84,16 +85,21 @@ pub(super) async fn add_front_node(
     if let Some(own) = own {
         (config.endpoints, config.macaroon) = (endpoints_of(own), own.macaroon.clone());
     }
-    if !request.no_check {
-        let checked = check(context, config, &access, None).await;
+    let checked = if request.no_check { Ok(Vec::new()) } else { check(context, config, &access, None).await };
+    let warnings =
         checked.map_err(|why| ApiError::Precondition(format!("{why:#} (--no-check adds it anyway)")))?;
-    }
     let (alias, is_budget_admin) = (request.alias.clone(), is_budget_admin && names_file);
     let added = JoinRequest { node, alias, policy, access, paying_marker: None, is_budget_admin };
     let command = context.read_cluster(|state| context.definition.add_by_path(state, added));
     context.submit(command, fresh_request(), deadline).await?;
     tracing::info!(front_node = request.alias, "front node added");
-    Ok(Response::new(proto::AddFrontNodeResponse { front_node: find(context, &node) }))
+    let mut response = Response::new(proto::AddFrontNodeResponse { front_node: find(context, &node) });
+    for warning in warnings {
+        response
+            .metadata_mut()
+            .append_bin(lnd::ENDPOINT_WARNING, BinaryMetadataValue::from_bytes(warning.as_bytes()));
+    }
+    Ok(response)
 }
 
 pub(super) async fn set_front_node_mode(
@@ -265,13 +271,14 @@ fn link_config(
     from_log(&front, access, &context.config.dir)
 }
 
-/// Connects to the front node, runs the same preflight checks as a link, and tries the paying macaroon.
+/// Connects to the front node, runs the same preflight checks as a link, and tries the paying macaroon. Returns a
+/// warning for each other endpoint that fails.
 async fn check(
     context: &Context,
     config: lnd::FrontNodeConfig,
     access: &FrontNodeAccess,
     paying: Option<Macaroon>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<String>> {
     let NodeWiring { lnd, met, .. } = &context.wiring;
     let dialer = lnd::Dialer::new(config, context.config.network.name(), Arc::clone(lnd), met.clone());
     let checked = async {
@@ -284,8 +291,16 @@ async fn check(
         }
     };
     let id = context.consensus.status().borrow().id;
-    let why = match tokio::time::timeout(CHECK_DEADLINE, Box::pin(checked)).await {
-        Ok(Ok(())) => return Ok(()),
+    let (checked, faults) = tokio::join!(
+        tokio::time::timeout(CHECK_DEADLINE, Box::pin(checked)),
+        dialer.faulty_endpoints(None, CHECK_DEADLINE)
+    );
+    // The cause may quote the endpoint, and must fit into a header.
+    let warning = |(address, why): (String, String)| {
+        format!("replica {id} could not fail over to {address}: {why:.600}")
+    };
+    let why = match checked {
+        Ok(Ok(())) => return Ok(faults.into_iter().map(warning).collect()),
         Ok(Err(why)) => why,
         Err(_) => with_address_hints(format!("no response within {} s", CHECK_DEADLINE.as_secs()), access),
     };

@@ -16,6 +16,7 @@ use mux_raft::text_file;
 use mux_raft::types::Msat;
 use muxd_common::input::mask;
 use muxd_common::input::shown::line;
+use muxd_front_node::ENDPOINT_WARNING;
 use muxd_lightning::invoice::{FEE_REMEDY, excessive_fee_warning};
 use serde_json::{Value, json as value};
 use std::path::Path;
@@ -127,7 +128,11 @@ async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Resu
             second => answer = second,
         }
     }
-    let node = answer.map_err(Failure::of_write)?.into_inner().front_node.unwrap_or_default();
+    let (headers, answer, _) = answer.map_err(Failure::of_write)?.into_parts();
+    for warning in headers.get_all_bin(ENDPOINT_WARNING).iter().filter_map(|value| value.to_bytes().ok()) {
+        note(&format!("warning: {}", line(&String::from_utf8_lossy(&warning))));
+    }
+    let node = answer.front_node.unwrap_or_default();
     warn_of_fee(&node);
     let alias = line(&node.alias);
     Ok(if as_json { json(&to_json(&node)) } else { format!("front node {alias} was added\n") })

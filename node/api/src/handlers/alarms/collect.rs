@@ -12,9 +12,12 @@ use mux_proto::mux::v1::{FirewallStatus, GetOverviewResponse};
 use mux_raft::consensus::HandshakeFailure;
 use mux_raft::members::MemberView;
 use mux_raft::types::{NodePubkey, ReplicaId};
+use muxd_front_node::Dialer;
+use muxd_replica::NodeWiring;
 use muxd_replica::link::{FrontNodeView, Links};
 use muxd_replica::telemetry::recent;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -68,7 +71,7 @@ pub(in crate::handlers) async fn add_findings(
 ) -> Vec<Finding> {
     let mut views = context.running_links.get().map(Links::views).unwrap_or_default();
     views.sort_by(|one, other| one.alias.cmp(&other.alias));
-    let nodes = join_all(views.into_iter().map(|view| probe(view, firewalls)));
+    let nodes = join_all(views.into_iter().map(|view| probe(context, view, firewalls)));
     let (nodes, handshakes) = tokio::join!(nodes, test_handshakes(context, reports));
     overview.checked_at_ms = context.wiring.clock.wall_ms();
     add_storage(overview, reports);
@@ -123,8 +126,28 @@ async fn test_handshakes(context: &Context, reports: &Reports) -> BTreeMap<Repli
     silent.into_iter().zip(failures).filter_map(|(id, failure)| Some((id, failure?))).collect()
 }
 
-async fn probe(view: FrontNodeView, firewalls: &BTreeMap<NodePubkey, FirewallStatus>) -> ProbedNode {
-    let proxy = match view.client.as_ref().zip(firewalls.get(&view.node)) {
+async fn probe(
+    context: &Context,
+    view: FrontNodeView,
+    firewalls: &BTreeMap<NodePubkey, FirewallStatus>,
+) -> ProbedNode {
+    let (proxy, faulty_endpoints) =
+        tokio::join!(probe_proxy(&view, firewalls), Box::pin(probe_endpoints(context, &view)));
+    ProbedNode { node: view.node, alias: view.alias, journal: view.journal, proxy, faulty_endpoints }
+}
+
+/// Checks the endpoints that a connected link does not use. A link without a connection reports its own error.
+async fn probe_endpoints(context: &Context, view: &FrontNodeView) -> Vec<(String, String)> {
+    let fronts = context.running_links.get().map(Links::front_nodes).unwrap_or_default();
+    let front = fronts.into_iter().find(|front| front.node == view.node && front.endpoints.len() > 1);
+    let (Some(front), Some(client)) = (front, &view.client) else { return Vec::new() };
+    let NodeWiring { lnd, met, .. } = &context.wiring;
+    let dialer = Dialer::new(front, context.config.network.name(), Arc::clone(lnd), met.clone());
+    dialer.faulty_endpoints(Some(client.endpoint()), RESPONSE_TIMEOUT).await
+}
+
+async fn probe_proxy(view: &FrontNodeView, firewalls: &BTreeMap<NodePubkey, FirewallStatus>) -> ProxyProbe {
+    match view.client.as_ref().zip(firewalls.get(&view.node)) {
         None => ProxyProbe::Failed("this replica is not connected to it".into()),
         Some((client, _)) if !client.is_shared() => ProxyProbe::Absent,
         Some((_, status)) if !status.error.is_empty() => ProxyProbe::Failed(status.error.clone()),
@@ -135,8 +158,7 @@ async fn probe(view: FrontNodeView, firewalls: &BTreeMap<NodePubkey, FirewallSta
             Ok(Err(error)) => ProxyProbe::Failed(error.to_string()),
             Err(_) => ProxyProbe::Failed("its proxy did not respond in time".into()),
         },
-    };
-    ProbedNode { node: view.node, alias: view.alias, journal: view.journal, proxy }
+    }
 }
 
 #[cfg(test)]

@@ -85,6 +85,8 @@ pub(super) struct ProbedNode {
     pub(super) alias: String,
     pub(super) journal: JournalView,
     pub(super) proxy: ProxyProbe,
+    /// The address and the fault of each endpoint to which the replica could not fail over.
+    pub(super) faulty_endpoints: Vec<(String, String)>,
 }
 
 pub(super) enum ProxyProbe {

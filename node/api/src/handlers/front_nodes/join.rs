@@ -99,7 +99,7 @@ pub(in crate::handlers) async fn join(
     let has_paying = paying.is_some();
     let dropped = find(context, &node).and_then(|known| dropped_endpoints(&known, &request));
     let prepared = prepare(context, node, request, (is_budget_admin, paying)).await?;
-    store_and_check(context, joined, &prepared).await?;
+    let faults = store_and_check(context, joined, &prepared).await?;
     let renewed = context.read_cluster(|state| state.front_node(&node).is_some());
     context.submit(prepared.command.clone(), fresh_request(), deadline).await?;
     let alias = &prepared.config.alias;
@@ -130,7 +130,7 @@ pub(in crate::handlers) async fn join(
         unconfirmed_replicas: unconfirmed.into_iter().collect(),
         sending,
         certificate_replaced: prepared.is_certificate_replaced,
-        warnings: warning.into_iter().chain(dropped).collect(),
+        warnings: warning.into_iter().chain(dropped).chain(faults).collect(),
     }))
 }
 
@@ -220,12 +220,12 @@ async fn prepare(
     })
 }
 
-/// Stores the macaroons, and removes the new ones again unless the node accepts them.
+/// Stores the macaroons, and removes the new ones again unless the node accepts them. Returns the check's warnings.
 async fn store_and_check(
     context: &Context,
     joined: &JoinedMacaroons,
     join: &PreparedJoin,
-) -> Result<(), ApiError> {
+) -> Result<Vec<String>, ApiError> {
     let new: Vec<_> = join.macaroons.iter().filter(|one| !joined.store.has(&one.name)).collect();
     for NewMacaroon { name, bytes, .. } in &join.macaroons {
         joined.store.put(name, bytes).await.map_err(|error| {
@@ -233,7 +233,10 @@ async fn store_and_check(
         })?;
     }
     let paying = join.macaroons.get(1).and_then(|paying| Macaroon::parse(&paying.bytes).ok());
-    let Err(why) = check(context, join.config.clone(), &join.access, paying).await else { return Ok(()) };
+    let why = match check(context, join.config.clone(), &join.access, paying).await {
+        Ok(warnings) => return Ok(warnings),
+        Err(why) => why,
+    };
     for macaroon in new {
         joined.store.remove(&macaroon.name).await;
     }

@@ -52,7 +52,7 @@ entries! {
         "Check that the replica can reach the node's endpoint, and has its current certificate and macaroon.",
     )
     .needs(&[Need::Quorum, Need::Reports, Need::Node])
-    .alert(5 * MINUTE, &[Label::Replica, Label::Node], "{job}: replica {peer} cannot use LND {node}");
+    .alert(5 * MINUTE, &[Label::Replica, Label::Node], "{job}: replica {peer} cannot use an endpoint of LND {node}");
 
     NODE_UNCHECKED = Entry::unchecked(
         "MuxNodeUnchecked",
@@ -74,6 +74,7 @@ entries! {
 pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(of_streams),
     Check::Cluster(|_, facts| of_links(facts)),
+    Check::Cluster(of_endpoints),
     Check::Cluster(|_, facts| unchecked(facts.overview, &facts.nodes)),
 ];
 
@@ -236,6 +237,21 @@ fn of_links(facts: &ClusterFacts<'_>) -> Vec<Finding> {
     found
 }
 
+/// Reports the endpoints to which the called replica could not fail over.
+fn of_endpoints(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
+    let id = context.consensus.status().borrow().id;
+    let mut found = Vec::new();
+    for ProbedNode { alias, faulty_endpoints, .. } in &facts.nodes {
+        for (address, why) in faulty_endpoints {
+            let summary = format!(
+                "Replica {id} could not follow a failover of {alias}, because it cannot use the endpoint {address}."
+            );
+            found.push(LINK_DOWN.raise(summary).about_replica(id).about(Label::Node, alias).detail(why));
+        }
+    }
+    found
+}
+
 fn unchecked(cluster: &GetOverviewResponse, probed: &[ProbedNode]) -> Vec<Finding> {
     let is_resting = |front: &FrontNodeOverview| front.in_maintenance && front.link_owner == 0;
     let mut found = Vec::new();
@@ -353,6 +369,7 @@ mod tests {
             alias: "alice".into(),
             journal: JournalView::Absent,
             proxy: ProxyProbe::Absent,
+            faulty_endpoints: Vec::new(),
         };
         assert!(unchecked(&cluster, &[direct]).is_empty());
     }
