@@ -356,7 +356,7 @@ async fn a_probe_request_is_answered_only_if_it_is_the_proxys_and_only_through_i
     assert_eq!(replica.proxies.at(1, |proxy| proxy.confirmed), 3);
     assert_eq!(replica.messenger.read(State::applied), applied);
     let page = recorder.handle().render();
-    let counted: Vec<_> = page.lines().filter(|line| line.starts_with("mux_offer_requests_total")).collect();
+    let counted: Vec<_> = page.lines().filter(|line| line.starts_with("mux_offer_requests_total{")).collect();
     assert_eq!(counted, [r#"mux_offer_requests_total{result="invalid"} 1"#], "only the forged probe counts");
 }
 
