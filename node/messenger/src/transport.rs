@@ -109,7 +109,7 @@ impl Transport {
     pub(crate) async fn wait_for_replica(&self) {
         while !self.has_replicas() {
             self.status.send_replace(None);
-            gauge!("mux_proxy_onion_transport_up").set(0.0);
+            report_is_up(false);
             self.attached.notified().await;
         }
     }
@@ -250,4 +250,8 @@ fn count(result: &'static str) {
 
 pub(crate) fn report_queue_size(bytes: usize) {
     gauge!("mux_proxy_onion_queue_bytes").set(bytes as f64);
+}
+
+pub(crate) fn report_is_up(is_up: bool) {
+    gauge!("mux_proxy_onion_transport_up").set(if is_up { 1.0 } else { 0.0 });
 }

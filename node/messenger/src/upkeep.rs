@@ -5,9 +5,8 @@
 
 use crate::node::{MessageConnection, MessageNode, NodeProblem};
 use crate::queue::TURN_WAIT_MAX;
-use crate::transport::{Transport, report_queue_size};
+use crate::transport::{Transport, report_is_up, report_queue_size};
 use futures::future::BoxFuture;
-use metrics::gauge;
 use mux_proto::mux::proxy::v1::MessageTransportStatus;
 use muxd_offers::message::{OnionMessage, probe};
 use muxd_offers::transport::probe_request;
@@ -80,7 +79,7 @@ impl Upkeep {
             () = self.transport.serve(messages) => tracing::info!("no replica needs onion messages any more"),
         }
         self.transport.set_connection(None);
-        gauge!("mux_proxy_onion_transport_up").set(0.0);
+        report_is_up(false);
         report_queue_size(0);
     }
 
@@ -224,7 +223,7 @@ impl Upkeep {
             Trip::Unanswered => (String::new(), UNANSWERED),
         };
         let failure = format!("{problem}{trip_problem}");
-        gauge!("mux_proxy_onion_transport_up").set(if failure.is_empty() { 1.0 } else { 0.0 });
+        report_is_up(failure.is_empty());
         let trip_problem = Some(trip_problem.to_owned());
         let status = MessageTransportStatus { problem, warnings, exchange_id: 0, trip_problem };
         if self.transport.status.borrow().as_ref() == Some(&status) {
