@@ -7,8 +7,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The files that the stores keep open, which also keeps their inodes from being reused. The Raft log comes first.
-const OPEN_FILES: [&str; 3] = ["log/db", "log/synced", "archive/records.redb"];
+/// The files that the stores keep open, which also keeps their inodes from being reused.
+const OPEN_FILES: [&str; 4] = [LOG_FILES[0], LOG_FILES[1], "log/synced", "archive/records.redb"];
+/// The files that hold the Raft log's entries.
+const LOG_FILES: [&str; 2] = ["log/db", "log/ahead"];
 
 /// Returns the name of the latest snapshot. Later snapshots have greater names.
 type LatestSnapshot = Box<dyn Fn() -> io::Result<Option<String>> + Send + Sync>;
@@ -36,9 +38,9 @@ impl DataFiles {
         &self.dir
     }
 
-    /// Returns whether the Raft log's file is lost. Costs one system call.
+    /// Returns whether a file with entries of the Raft log is lost. Costs one system call for each.
     pub(crate) fn is_log_lost(&self) -> bool {
-        self.open.first().is_some_and(|file| self.is_lost(file))
+        self.open.iter().any(|file| LOG_FILES.contains(&file.0) && self.is_lost(file))
     }
 
     /// Returns the name of a lost file, relative to the data directory. Other errors are left to the stores.

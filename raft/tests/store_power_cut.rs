@@ -21,6 +21,7 @@ use tempfile::TempDir;
 const IDENTITY: StoreOwner = StoreOwner { cluster_id: [7; 32], replica: 1 };
 const DIR_VARIABLE: &str = "MUX_POWER_CUT_DIR";
 const BATCH_VARIABLE: &str = "MUX_POWER_CUT_BATCH";
+const AHEAD_VARIABLE: &str = "MUX_POWER_CUT_AHEAD";
 /// The child keeps this many entries and purges the rest.
 const KEEP: u64 = 5_000;
 
@@ -48,6 +49,9 @@ fn child_writes_until_the_power_goes() {
     let Ok(dir) = std::env::var(DIR_VARIABLE) else { return };
     let batch: u64 = std::env::var(BATCH_VARIABLE).unwrap().parse().unwrap();
     let (mut engine, _) = open(Path::new(&dir));
+    if std::env::var(AHEAD_VARIABLE).unwrap() == "true" {
+        engine.write_ahead().unwrap();
+    }
     let (mut next, mut first) = (0, 0);
     let mut out = std::io::stdout().lock();
     loop {
@@ -115,11 +119,12 @@ fn run(program: &str, arguments: &[&str]) {
 }
 
 /// Runs the child and cuts the power after the given time. Returns the acknowledged range as the first and next index.
-fn write_until_cut(disk: &LoopFileSystem, batch: u64, after: Duration) -> (u64, u64) {
+fn write_until_cut(disk: &LoopFileSystem, (batch, is_ahead): (u64, bool), after: Duration) -> (u64, u64) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "child_writes_until_the_power_goes", "--nocapture"])
         .env(DIR_VARIABLE, disk.path())
         .env(BATCH_VARIABLE, batch.to_string())
+        .env(AHEAD_VARIABLE, is_ahead.to_string())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -153,9 +158,11 @@ fn acknowledged_entries_survive_power_cuts() {
     let mut random = rand::rngs::StdRng::seed_from_u64(seed);
     for round in 0..12 {
         let disk = LoopFileSystem::new();
-        let batch = [1, 16, 128][round % 3];
+        // Of the batches with five entries, only some fit into the write-ahead file.
+        let (batch, is_ahead) =
+            [(1, true), (3, true), (5, true), (128, true), (1, false), (16, false)][round % 6];
         let after = Duration::from_millis(random.random_range(300..2_000));
-        let (first, next) = write_until_cut(&disk, batch, after);
+        let (first, next) = write_until_cut(&disk, (batch, is_ahead), after);
         disk.unmount();
         disk.mount();
         let (engine, loaded) = open(&disk.path());

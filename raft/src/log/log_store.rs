@@ -18,6 +18,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -35,6 +36,7 @@ pub(crate) struct LogStore {
     jobs: mpsc::Sender<QueuedJob>,
     /// The commit position that the next job takes to the writer, which is not woken up just for it.
     unsent_commit: Arc<Mutex<Option<LogId>>>,
+    may_write_ahead: Arc<AtomicBool>,
     urgent: PendingMetadataWrites,
     unsynced: UnsyncedAppends,
     id: StoreId,
@@ -76,6 +78,7 @@ impl LogStore {
             memory: Arc::new(RwLock::new(memory)),
             jobs,
             unsent_commit: Arc::default(),
+            may_write_ahead: Arc::default(),
             urgent,
             unsynced: UnsyncedAppends::default(),
             id,
@@ -90,6 +93,11 @@ impl LogStore {
 
     pub(crate) fn id(&self) -> StoreId {
         self.id
+    }
+
+    /// Allows a write-ahead file from the next write on. Call this only once a rollback to 0.8.0 is impossible.
+    pub(crate) fn allow_write_ahead(&self) {
+        self.may_write_ahead.store(true, Ordering::Relaxed);
     }
 
     /// Returns the position of the last entry, which may have been purged.
@@ -152,8 +160,9 @@ impl LogStore {
 
     async fn send(&self, job: WriterJob) -> io::Result<()> {
         let committed = self.unsent_commit.lock().take();
+        let may_write_ahead = self.may_write_ahead.load(Ordering::Relaxed);
         self.jobs
-            .send(QueuedJob { committed, job })
+            .send(QueuedJob { committed, may_write_ahead, job })
             .await
             .map_err(|_| io::Error::other("the Raft log writer has stopped"))
     }

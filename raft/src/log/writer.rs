@@ -69,6 +69,8 @@ pub(super) struct QueuedJob {
     /// Must not be written before the jobs that were queued earlier: the disk might still hold replaced entries at those
     /// indexes, which would then appear committed.
     pub(super) committed: Option<LogId>,
+    /// Whether the cluster's feature level allows [`Engine::write_ahead`].
+    pub(super) may_write_ahead: bool,
     pub(super) job: WriterJob,
 }
 
@@ -250,6 +252,9 @@ impl LogWriter {
 
     async fn take(&mut self, queued: QueuedJob) -> Result<Option<oneshot::Sender<()>>, EngineError> {
         self.committed = queued.committed.or(self.committed);
+        if let Some(engine) = self.engine.as_mut().filter(|_| queued.may_write_ahead) {
+            engine.write_ahead()?;
+        }
         match queued.job {
             WriterJob::Append { records, done, unsynced } => {
                 self.delete_cut(0).await?;

@@ -18,6 +18,15 @@ pub trait Engine: Send + 'static {
     /// # Errors
     /// See [`EngineError`].
     fn sync(&mut self) -> Result<(), EngineError>;
+
+    /// Permanently allows a write-ahead file, which makes syncs faster. Versions before 0.9.0 then refuse the store.
+    /// Further calls do nothing.
+    ///
+    /// # Errors
+    /// See [`EngineError`].
+    fn write_ahead(&mut self) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// Opens an engine and reads everything it holds.

@@ -1,6 +1,10 @@
-//! The Raft log engine on sled. `watermark` records how far the database was synced, which sled itself cannot report.
+//! The Raft log engine on sled.
+//!
+//! * `watermark` records how far the store was synced, which sled itself cannot report.
+//! * `write_ahead` makes small batches durable, so that sled can take many of them at once.
 
 mod watermark;
+mod write_ahead;
 
 use super::engine::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
 use crate::codec;
@@ -13,6 +17,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use watermark::SyncedBatchFile;
+use write_ahead::WriteAheadFile;
 
 /// Size of sled's cache, in bytes. Its default of 1 GiB is far more than needed, because the log is read from memory.
 const CACHE_BYTES: u64 = 32 << 20;
@@ -21,7 +26,7 @@ const BACKGROUND_FLUSH_MS: u64 = 500;
 /// Maximum size of one stored value, in bytes; longer entries are split into pieces. A leaf holds up to 16 items, and
 /// sled would write pages above 128 KiB to separate files that it never syncs.
 const PIECE_BYTES: usize = 6 * 1024;
-/// Maximum number of bytes written between two syncs, as estimated by [`written_by`].
+/// Maximum number of bytes that sled writes between two of its syncs, as estimated by [`written_by`].
 ///
 /// sled reuses a segment (512 KiB) once its contents are rewritten elsewhere, even if that copy is not synced. The copy
 /// is written a whole segment before the reuse, so less than one segment may be written between two syncs, or a power
@@ -41,9 +46,15 @@ const COMMITTED_KEY: &[u8] = b"mcommitted";
 const PURGED_KEY: &[u8] = b"mpurged";
 const PROBATION_KEY: &[u8] = b"mprobation";
 const IDENTITY_KEY: &[u8] = b"midentity";
-const IDENTITY_VERSION: u8 = 1;
+/// The format of a store whose batches are all in sled.
+const FORMAT_SLED: u8 = 1;
+/// The format of a store whose latest batches may be in the [`WriteAheadFile`]. Versions before 0.9.0 refuse it.
+const FORMAT_WRITE_AHEAD: u8 = 2;
 /// The key of the last batch's sequence number, which is written as part of that batch; see [`SyncedBatchFile`].
 const BATCH_KEY: &[u8] = b"mbatch";
+
+/// A key and its new value, or `None` to delete it.
+type KeyChange = (Vec<u8>, Option<Vec<u8>>);
 
 /// The storage engine on sled 0.34.
 ///
@@ -54,13 +65,33 @@ const BATCH_KEY: &[u8] = b"mbatch";
 pub struct SledEngine {
     tree: sled::Tree,
     file: File,
-    /// The sequence number of the last batch.
+    identity: Identity,
+    /// The sequence number of the last batch, which is in sled or in the write-ahead file.
     batch: u64,
-    /// Estimated number of bytes written since the last sync.
-    unsynced_bytes: usize,
+    held: HeldChanges,
+    ahead: WriteAheadFile,
     watermark: SyncedBatchFile,
     // Declared last so that it is dropped last: it owns sled's threads and the directory lock.
     _db: sled::Db,
+}
+
+/// The changes since sled's last sync. sled gets them as one batch, immediately before its next sync.
+#[derive(Debug, Default)]
+struct HeldChanges {
+    changes: Vec<KeyChange>,
+    /// The estimated number of bytes that sled will write for them.
+    bytes: usize,
+    /// How many of the changes are in the write-ahead file, and in how many batches.
+    durable: usize,
+    batches: u64,
+}
+
+/// The store's identity record.
+#[derive(Clone, Copy, Debug)]
+struct Identity {
+    format: u8,
+    owner: StoreOwner,
+    store_id: [u8; 16],
 }
 
 #[derive(Debug)]
@@ -73,7 +104,7 @@ impl SledEngine {
         SledOpener
     }
 
-    fn open(dir: &Path, identity: StoreOwner) -> Result<(Self, StoreContents), EngineError> {
+    fn open(dir: &Path, owner: StoreOwner) -> Result<(Self, StoreContents), EngineError> {
         let existed = dir.join("db").exists();
         if existed {
             remove_unfinished_snapshots(dir)?;
@@ -88,39 +119,39 @@ impl SledEngine {
             .open(dir.join("db"))
             .map_err(failed("opening the log database"))?;
         let tree = db.open_tree("log").map_err(broken("opening the log"))?;
-        check_owner(&tree, dir, identity)?;
-        let (batch, watermark) = last_batch(&tree, dir)?;
-        let mut engine = Self { tree, file, batch, unsynced_bytes: 0, watermark, _db: db };
-        let store_id = engine.pin(dir, identity)?;
+        let found = check_owner(&tree, dir, owner)?;
+        let is_ahead = found.is_some_and(|found| found.format == FORMAT_WRITE_AHEAD);
+        let ahead = WriteAheadFile::open(dir, is_ahead)?;
+        let (stored, watermark) = last_batch(&tree, dir)?;
+        let (batch, changes) = ahead.read_after(stored)?;
+        watermark.check(batch)?;
+        let identity = found.map_or_else(|| new_identity(&tree, owner), Ok)?;
+        let held = HeldChanges { changes, ..HeldChanges::default() };
+        let mut engine = Self { tree, file, identity, batch, held, ahead, watermark, _db: db };
+        if found.is_none() {
+            engine.store_identity()?;
+        } else if is_ahead {
+            // Even without new changes: the next batch must not depend on one that a killed process left unsynced.
+            engine.sync_database()?;
+        }
         if !existed {
             File::open(dir.join(SETTINGS_FILE))
                 .and_then(|settings| settings.sync_all())
                 .map_err(failed("syncing sled's settings"))?;
             sync_directories(dir)?;
         }
-        let loaded = engine.scan(store_id)?;
+        let loaded = engine.scan()?;
         Ok((engine, loaded))
     }
 
-    /// Writes the owner and a random store id into a new store. Returns the id of the new or existing store.
-    fn pin(&mut self, dir: &Path, identity: StoreOwner) -> Result<[u8; 16], EngineError> {
-        if let Some(store_id) = check_owner(&self.tree, dir, identity)? {
-            return Ok(store_id);
-        }
-        if !self.tree.is_empty() {
-            return Err(EngineError::Damaged("the store has entries but no identity".into()));
-        }
-        let mut store_id = [0; 16];
-        OsRng.try_fill_bytes(&mut store_id).map_err(failed("generating the store id"))?;
-        self.tree
-            .insert(IDENTITY_KEY, encode_identity(&identity, &store_id))
-            .map_err(broken("writing the store's identity"))?;
-        self.sync()?;
-        Ok(store_id)
+    fn store_identity(&mut self) -> Result<(), EngineError> {
+        let record = encode_identity(&self.identity);
+        self.tree.insert(IDENTITY_KEY, record).map_err(broken("writing the store's identity"))?;
+        self.sync_database()
     }
 
     /// Reads all metadata records and entries, and reassembles the entries that were split into several values.
-    fn scan(&mut self, store_id: [u8; 16]) -> Result<StoreContents, EngineError> {
+    fn scan(&self) -> Result<StoreContents, EngineError> {
         let mut marks = Vec::new();
         for mark in [Mark::Vote, Mark::Committed, Mark::Purged, Mark::Probation] {
             if let Some(value) = self.tree.get(mark_key(mark)).map_err(broken("reading a metadata record"))? {
@@ -141,13 +172,27 @@ impl SledEngine {
         }
         let records =
             pieces.into_iter().map(|(index, bytes)| Record { index, bytes: bytes.into() }).collect();
-        Ok(StoreContents { store_id, records, marks })
+        Ok(StoreContents { store_id: self.identity.store_id, records, marks })
     }
 
-    fn apply(&mut self, mut batch: sled::Batch) -> Result<(), EngineError> {
-        self.batch = self.batch.saturating_add(1);
-        batch.insert(BATCH_KEY, &self.batch.to_le_bytes());
-        self.tree.apply_batch(batch).map_err(broken("writing the log"))
+    /// Writes the held changes to sled and syncs it, which frees the write-ahead file.
+    fn sync_database(&mut self) -> Result<(), EngineError> {
+        let changes = std::mem::take(&mut self.held).changes;
+        if !changes.is_empty() {
+            let mut batch = sled::Batch::default();
+            for (key, value) in changes {
+                match value {
+                    Some(value) => batch.insert(key, value),
+                    None => batch.remove(key),
+                }
+            }
+            self.batch = self.batch.saturating_add(1);
+            batch.insert(BATCH_KEY, &self.batch.to_le_bytes());
+            self.tree.apply_batch(batch).map_err(broken("writing the log"))?;
+        }
+        self.tree.flush().map_err(broken("flushing the log"))?;
+        self.file.sync_data().map_err(failed("syncing the log"))?;
+        self.watermark.raise(self.batch)
     }
 }
 
@@ -164,36 +209,49 @@ impl OpenEngine for SledOpener {
 
 impl Engine for SledEngine {
     fn write(&mut self, changes: &[Change]) -> Result<(), EngineError> {
-        let mut batch = sled::Batch::default();
         for change in changes {
             let bytes = written_by(change);
-            if self.unsynced_bytes > 0 && self.unsynced_bytes.saturating_add(bytes) > UNSYNCED_BYTES_MAX {
-                self.apply(std::mem::take(&mut batch))?;
-                self.sync()?;
+            if self.held.bytes > 0 && self.held.bytes.saturating_add(bytes) > UNSYNCED_BYTES_MAX {
+                self.sync_database()?;
             }
-            self.unsynced_bytes = self.unsynced_bytes.saturating_add(bytes);
+            self.held.bytes = self.held.bytes.saturating_add(bytes);
+            let held = &mut self.held.changes;
             match change {
                 Change::Put(record) => {
                     for (piece, bytes) in pieces_of(record.index, &record.bytes)? {
-                        batch.insert(&entry_key(record.index, piece), bytes);
+                        held.push((entry_key(record.index, piece).into(), Some(bytes.into())));
                     }
                 }
                 Change::Delete { index, bytes } => {
                     for piece in 0..piece_count(*bytes) {
-                        batch.remove(&entry_key(*index, u16::try_from(piece).unwrap_or(u16::MAX)));
+                        held.push((entry_key(*index, u16::try_from(piece).unwrap_or(u16::MAX)).into(), None));
                     }
                 }
-                Change::Mark(mark, value) => batch.insert(mark_key(*mark), value.as_slice()),
+                Change::Mark(mark, value) => held.push((mark_key(*mark).into(), Some(value.clone()))),
             }
         }
-        self.apply(batch)
+        Ok(())
     }
 
     fn sync(&mut self) -> Result<(), EngineError> {
-        self.tree.flush().map_err(broken("flushing the log"))?;
-        self.file.sync_data().map_err(failed("syncing the log"))?;
-        self.unsynced_bytes = 0;
-        self.watermark.raise(self.batch)
+        let (number, new) = (self.batch.saturating_add(1), &self.held.changes[self.held.durable..]);
+        let has_slot = self.identity.format == FORMAT_WRITE_AHEAD && self.held.batches < write_ahead::SLOTS;
+        if !has_slot || new.is_empty() || !self.ahead.append(number, new)? {
+            return self.sync_database();
+        }
+        self.batch = number;
+        self.held.durable = self.held.changes.len();
+        self.held.batches = self.held.batches.saturating_add(1);
+        self.watermark.raise(number)
+    }
+
+    fn write_ahead(&mut self) -> Result<(), EngineError> {
+        if self.identity.format == FORMAT_WRITE_AHEAD {
+            return Ok(());
+        }
+        self.ahead.prepare()?;
+        self.identity.format = FORMAT_WRITE_AHEAD;
+        self.store_identity()
     }
 }
 
@@ -207,31 +265,37 @@ fn written_by(change: &Change) -> usize {
     }
 }
 
-/// Checks that the store belongs to `identity` and returns its id, or `None` if the store is new.
-fn check_owner(tree: &sled::Tree, dir: &Path, identity: StoreOwner) -> Result<Option<[u8; 16]>, EngineError> {
+/// Checks that the store belongs to `owner` and returns its identity, or `None` if the store is new.
+fn check_owner(tree: &sled::Tree, dir: &Path, owner: StoreOwner) -> Result<Option<Identity>, EngineError> {
     let Some(bytes) = tree.get(IDENTITY_KEY).map_err(broken("reading the store's identity"))? else {
         return Ok(None);
     };
-    let (found, store_id) = decode_identity(&bytes)?;
-    if found == identity { Ok(Some(store_id)) } else { Err(foreign(dir, &found, &identity)) }
+    let found = decode_identity(&bytes)?;
+    if found.owner == owner { Ok(Some(found)) } else { Err(foreign(dir, &found.owner, &owner)) }
 }
 
-/// Returns the sequence number of the last batch in the database, and fails if the [`SyncedBatchFile`] shows that a
-/// later batch was synced. Creates that file for a store from a version that did not number its batches.
+/// Returns the identity for a new store, with a random store id.
+fn new_identity(tree: &sled::Tree, owner: StoreOwner) -> Result<Identity, EngineError> {
+    if !tree.is_empty() {
+        return Err(EngineError::Damaged("the store has entries but no identity".into()));
+    }
+    let mut store_id = [0; 16];
+    OsRng.try_fill_bytes(&mut store_id).map_err(failed("generating the store id"))?;
+    Ok(Identity { format: FORMAT_SLED, owner, store_id })
+}
+
+/// Returns the sequence number of the last batch in the database, and the [`SyncedBatchFile`]. Creates that file for a
+/// store from a version that did not number its batches.
 fn last_batch(tree: &sled::Tree, dir: &Path) -> Result<(u64, SyncedBatchFile), EngineError> {
     let stored = tree.get(BATCH_KEY).map_err(broken("reading the number of the last batch"))?;
     let number = stored.as_deref().map(<[u8; 8]>::try_from).transpose();
     let number = number
         .map_err(|_| EngineError::Damaged("the sequence number of the last batch is malformed".into()))?;
-    let (last, watermark) = match (number.map(u64::from_le_bytes), SyncedBatchFile::open(dir)?) {
-        (last, Some(watermark)) => (last.unwrap_or(0), watermark),
-        (None, None) => (0, SyncedBatchFile::create(dir)?),
-        (Some(_), None) => {
-            return Err(EngineError::Damaged("the watermark file `synced` is missing".into()));
-        }
-    };
-    watermark.check(last)?;
-    Ok((last, watermark))
+    match (number.map(u64::from_le_bytes), SyncedBatchFile::open(dir)?) {
+        (last, Some(watermark)) => Ok((last.unwrap_or(0), watermark)),
+        (None, None) => Ok((0, SyncedBatchFile::create(dir)?)),
+        (Some(_), None) => Err(EngineError::Damaged("the watermark file `synced` is missing".into())),
+    }
 }
 
 fn piece_count(bytes: usize) -> usize {
@@ -275,30 +339,31 @@ fn parse_key(key: &[u8]) -> Result<(LogIndex, u16), EngineError> {
     Ok((u64::from_be_bytes(*index), u16::from_be_bytes(piece)))
 }
 
-/// `version u8 | cluster id | replica u64 | store id | CRC-32C`.
-fn encode_identity(identity: &StoreOwner, store_id: &[u8; 16]) -> Vec<u8> {
-    let mut bytes = vec![IDENTITY_VERSION];
-    bytes.extend_from_slice(&identity.cluster_id);
-    bytes.extend_from_slice(&identity.replica.to_le_bytes());
-    bytes.extend_from_slice(store_id);
+/// `format u8 | cluster id | replica u64 | store id | CRC-32C`.
+fn encode_identity(identity: &Identity) -> Vec<u8> {
+    let mut bytes = vec![identity.format];
+    bytes.extend_from_slice(&identity.owner.cluster_id);
+    bytes.extend_from_slice(&identity.owner.replica.to_le_bytes());
+    bytes.extend_from_slice(&identity.store_id);
     codec::seal(&mut bytes);
     bytes
 }
 
-fn decode_identity(bytes: &[u8]) -> Result<(StoreOwner, [u8; 16]), EngineError> {
+fn decode_identity(bytes: &[u8]) -> Result<Identity, EngineError> {
     let damaged = || EngineError::Damaged("the identity record is malformed".into());
     let content = codec::open(bytes)
         .map_err(|error| EngineError::Damaged(format!("invalid identity record: {error}")))?;
-    let ([version], rest) = content.split_first_chunk::<1>().ok_or_else(damaged)?;
-    if *version != IDENTITY_VERSION {
+    let (&[format], rest) = content.split_first_chunk::<1>().ok_or_else(damaged)?;
+    if ![FORMAT_SLED, FORMAT_WRITE_AHEAD].contains(&format) {
         return Err(EngineError::Damaged(format!(
-            "unknown store format {version}: the store was created by a newer version"
+            "unknown store format {format}: the store was created by a newer version"
         )));
     }
     let (cluster_id, rest) = rest.split_first_chunk::<32>().ok_or_else(damaged)?;
     let (replica, rest) = rest.split_first_chunk::<8>().ok_or_else(damaged)?;
     let store_id = <[u8; 16]>::try_from(rest).map_err(|_| damaged())?;
-    Ok((StoreOwner { cluster_id: *cluster_id, replica: u64::from_le_bytes(*replica) }, store_id))
+    let owner = StoreOwner { cluster_id: *cluster_id, replica: u64::from_le_bytes(*replica) };
+    Ok(Identity { format, owner, store_id })
 }
 
 fn foreign(dir: &Path, found: &StoreOwner, wanted: &StoreOwner) -> EngineError {

@@ -87,4 +87,8 @@ impl Engine for FaultyEngine {
         }
         self.inner.sync()
     }
+
+    fn write_ahead(&mut self) -> Result<(), EngineError> {
+        self.inner.write_ahead()
+    }
 }

@@ -2,6 +2,8 @@ use super::*;
 use crate::testing::copy_dir;
 use tempfile::TempDir;
 
+mod write_ahead;
+
 /// sled's segment size in bytes (0.34, `Config::segment_size`).
 const SEGMENT_BYTES: usize = 512 << 10;
 
@@ -184,6 +186,7 @@ fn an_old_store_without_batch_numbers_opens_and_requires_a_watermark_afterwards(
     {
         let (mut engine, _) = reopen(&dir);
         engine.write(&[put(1, 10)]).unwrap();
+        engine.sync().unwrap();
         engine.tree.remove(BATCH_KEY).unwrap();
         engine.sync().unwrap();
     }
@@ -224,7 +227,7 @@ fn widest_window(engine: &mut SledEngine, changes: &[Change]) -> usize {
     let (mut began, mut widest) = (written(), 0);
     for change in changes {
         // Sync here when the engine would sync, so that the bytes in each window can be measured.
-        if engine.unsynced_bytes + written_by(change) > UNSYNCED_BYTES_MAX {
+        if engine.held.bytes + written_by(change) > UNSYNCED_BYTES_MAX {
             engine.sync().unwrap();
             widest = widest.max(written() - began);
             began = written();
@@ -272,7 +275,7 @@ fn a_long_batch_is_synced_in_parts_and_survives_a_reopen_intact() {
     {
         let (mut engine, _) = reopen(&dir);
         engine.write(&changes).unwrap();
-        assert!(engine.batch > 10 && engine.unsynced_bytes <= UNSYNCED_BYTES_MAX, "{}", engine.batch);
+        assert!(engine.batch > 10 && engine.held.bytes <= UNSYNCED_BYTES_MAX, "{}", engine.batch);
         assert!(engine.watermark.number > 0, "it was synced");
         engine.sync().unwrap();
     }

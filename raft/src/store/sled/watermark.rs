@@ -1,4 +1,4 @@
-//! Records, outside of the database, how far the database was synced.
+//! Records, outside of the database, how far the store was synced.
 //!
 //! sled treats a record with a bad checksum near the end of its log as a torn write, and drops it together with all
 //! later records. It cannot know that they were once durable. Batches are therefore numbered, and the number of the
@@ -88,7 +88,7 @@ impl SyncedBatchFile {
         Ok(())
     }
 
-    /// Fails if the database ends at batch `last` although a later batch was synced.
+    /// Fails if the store ends at batch `last` although a later batch was synced.
     pub(super) fn check(&self, last: u64) -> Result<(), EngineError> {
         if last >= self.number {
             return Ok(());
