@@ -1,7 +1,8 @@
 //! Prevents a lagging replica from accepting a revoked macaroon, and ends the open calls of a macaroon that is revoked.
 //!
 //! [`super::Admission`] checks a macaroon against the applied state, which may be old. If its root key can be revoked, this layer
-//! waits for a read barrier and checks again. One barrier serves all calls for [`REVOCATION_LEASE`].
+//! waits for a read barrier and checks again. One barrier serves all calls for [`REVOCATION_LEASE`], and is repeated in
+//! the background while calls are recent.
 //!
 //! A replica that reaches no quorum cannot know of later revocations. It serves only the RPCs that need no quorum, and
 //! checks their macaroons against the state that it has applied.
@@ -11,6 +12,7 @@
 //! [`ROTATION_LEASE`]. The other calls of a credential that cannot be revoked never wait, and are checked when they respond.
 
 mod late_requests;
+mod lease;
 mod old_uses;
 mod open_calls;
 
@@ -21,19 +23,19 @@ use super::revoked::is_revoked_in_log;
 use crate::audit::{CallRecord, RefusalLog};
 use crate::grpc_timeout::{shorten_timeout, timeout_of};
 use crate::rpc::{self, Rpc};
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use late_requests::AdmittedCall;
+use lease::{Barriers, Lease};
 use mux_raft::consensus::{Consensus, ProposeError};
 use mux_raft::types::ApplicationId;
 use old_uses::OldUses;
 use open_calls::KeyWatches;
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tonic::Status;
 
 /// How long a successful read barrier is reused, measured from its start. `DeleteMacaroonID` waits this long after its
@@ -84,8 +86,8 @@ pub fn credential_key_of(extensions: &http::Extensions) -> Option<u32> {
 pub struct Revocations {
     consensus: Arc<dyn Consensus>,
     started: Instant,
-    /// The time at which the latest successful read barrier started.
-    confirmed: Mutex<Option<Instant>>,
+    revocation_lease: Lease,
+    rotation_lease: Lease,
     watches: KeyWatches,
     old_uses: OldUses,
     refusals: RefusalLog,
@@ -93,10 +95,12 @@ pub struct Revocations {
 
 impl Revocations {
     pub fn new(consensus: Arc<dyn Consensus>) -> Self {
+        let barriers = Barriers::new(Arc::clone(&consensus));
         Self {
             consensus,
             started: Instant::now(),
-            confirmed: Mutex::new(None),
+            revocation_lease: Lease::new(REVOCATION_LEASE, Arc::clone(&barriers)),
+            rotation_lease: Lease::new(ROTATION_LEASE, barriers),
             watches: KeyWatches::default(),
             old_uses: OldUses::default(),
             refusals: RefusalLog::default(),
@@ -125,13 +129,12 @@ impl Revocations {
 
     /// Without a quorum, this fails with the text that the write itself would fail with.
     async fn catch_up_for_write(&self, key: RevocableKey, limit: Duration) -> anyhow::Result<()> {
-        let lease = if self.is_revocable(key) { REVOCATION_LEASE } else { ROTATION_LEASE };
-        let has_lease = self.confirmed.lock().is_some_and(|at| at.elapsed() < lease);
+        let lease = if self.is_revocable(key) { &self.revocation_lease } else { &self.rotation_lease };
         // A suspended replica passes no read barrier and no proposal, but its operator can still change the members.
-        if has_lease || self.consensus.suspension().is_some() {
+        if lease.try_use() || self.consensus.suspension().is_some() {
             return Ok(());
         }
-        self.confirm(limit).await.map_err(|error| match error.downcast::<ProposeError>() {
+        lease.obtain(limit).await.map_err(|error| match error.downcast::<ProposeError>() {
             Ok(ProposeError::Unavailable(why)) => anyhow::Error::msg(why),
             Ok(other) => other.into(),
             Err(late) => late,
@@ -139,17 +142,18 @@ impl Revocations {
     }
 
     async fn catch_up_for_revocation(&self, needs_quorum: bool, limit: Duration) -> anyhow::Result<()> {
-        let confirmed = *self.confirmed.lock();
-        if confirmed.is_some_and(|at| at.elapsed() < REVOCATION_LEASE) {
+        let lease = &self.revocation_lease;
+        let confirmed = lease.start();
+        if lease.try_use() {
             return Ok(());
         }
         if needs_quorum {
-            return self.confirm(limit).await;
+            return lease.obtain(limit).await;
         }
         let is_starting = || confirmed.is_none() && self.started.elapsed() < STARTUP;
         let wait = if is_starting() { STARTUP } else { OPTIONAL_WAIT };
         let has_leader = self.consensus.status().borrow().quorum;
-        if (has_leader || is_starting()) && self.confirm(wait.min(limit)).await.is_ok() {
+        if (has_leader || is_starting()) && lease.obtain(wait.min(limit)).await.is_ok() {
             return Ok(());
         }
         let applied = self.consensus.state().read(|state| state.applied().index);
@@ -159,16 +163,6 @@ impl Revocations {
         if was_cut_short || applied < self.consensus.last_read_index() {
             bail!("this replica is still catching up");
         }
-        Ok(())
-    }
-
-    async fn confirm(&self, limit: Duration) -> anyhow::Result<()> {
-        let started = Instant::now();
-        let barrier = timeout(limit, self.consensus.read_barrier()).await;
-        barrier
-            .map_err(|_| anyhow!("timed out confirming with a quorum that this replica is up to date"))??;
-        let mut confirmed = self.confirmed.lock();
-        *confirmed = (*confirmed).max(Some(started));
         Ok(())
     }
 
@@ -247,7 +241,7 @@ pub async fn check_revocation(
         let limit = timeout_of(request.headers()).map_or(Duration::MAX, |budget| budget / 4 * 3);
         // An unknown key may be newer than the latest barrier, so only a new barrier can justify its refusal.
         let caught_up = if this.is_unknown(key) {
-            this.confirm(limit).await.map_err(|why| cannot_check(&why))
+            this.revocation_lease.obtain(limit).await.map_err(|why| cannot_check(&why))
         } else {
             this.catch_up(key, rpc, limit).await
         };

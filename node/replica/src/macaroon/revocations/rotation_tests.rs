@@ -12,7 +12,9 @@ use mux_raft::machine::Command;
 use mux_raft::machine::definition::DefinitionCommand::SetCredentialKey;
 use muxd_console::token::Purpose;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use parking_lot::Mutex;
 use std::sync::mpsc;
+use tokio::time::timeout;
 use tonic::Code;
 use tower::ServiceExt as _;
 

@@ -1,3 +1,4 @@
+use super::lease::RENEWED_FOR;
 use super::*;
 use axum::body::Body;
 use mux_raft::consensus::{Committed, ProposeError, RaftStatus, StateCell};
@@ -8,7 +9,7 @@ use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 use tonic::Code;
 use tower::ServiceExt as _;
 
@@ -46,11 +47,14 @@ struct Follower {
     missed: Command,
     lag: Duration,
     read_index: AtomicU64,
+    /// The number of read barriers that were started.
+    barriers: AtomicU64,
 }
 
 #[tonic::async_trait]
 impl Consensus for Follower {
     async fn read_barrier(&self) -> Result<u64, ProposeError> {
+        self.barriers.fetch_add(1, Ordering::Relaxed);
         self.read_index.store(self.local.read_barrier().await? + 1, Ordering::Relaxed);
         sleep(self.lag).await;
         Ok(self.local.commit(self.missed.clone(), None).at.index)
@@ -83,7 +87,17 @@ impl Follower {
     fn new(missed: Command, lag_ms: u64) -> Arc<Self> {
         let (local, lag) = (LocalConsensus::new(1, 0), Duration::from_millis(lag_ms));
         local.commit(Command::raise_feature_level(), None);
-        Arc::new(Self { local, missed, lag, read_index: AtomicU64::new(0) })
+        Arc::new(Self { local, missed, lag, read_index: AtomicU64::new(0), barriers: AtomicU64::new(0) })
+    }
+
+    fn after_revocation(lag_ms: u64) -> Arc<Self> {
+        Self::new(Command::SetRootKey { id: KEY, revoked: true }, lag_ms)
+    }
+
+    async fn barriers_within(&self, period: Duration) -> u64 {
+        let before = self.barriers.load(Ordering::Relaxed);
+        sleep(period).await;
+        self.barriers.load(Ordering::Relaxed) - before
     }
 
     fn after_rotation(lag_ms: u64) -> Arc<Self> {
@@ -103,7 +117,7 @@ fn api(follower: Arc<Follower>) -> axum::Router {
 
 /// Returns the API of a follower that has missed the revocation of [`KEY`].
 fn replica(weather: SimulatedOutcome, lag_ms: u64) -> axum::Router {
-    let follower = Follower::new(Command::SetRootKey { id: KEY, revoked: true }, lag_ms);
+    let follower = Follower::after_revocation(lag_ms);
     follower.local.set_weather(weather);
     api(follower)
 }
@@ -167,13 +181,23 @@ async fn a_replica_that_learns_of_a_rotation_during_a_call_withholds_the_respons
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_admin_token_waits_for_one_barrier_per_rotation_lease() {
-    let replica = replica(SimulatedOutcome::Fair, 100);
-    for (pause, waits) in [(Duration::ZERO, true), (ROTATION_LEASE / 2, false), (ROTATION_LEASE / 2, true)] {
-        sleep(pause).await;
-        let started = Instant::now();
-        assert_eq!(call_with(&replica, SETTLE, ADMIN_TOKEN).await, Code::Ok);
-        assert_eq!(!started.elapsed().is_zero(), waits);
+async fn only_the_first_call_and_one_after_an_idle_period_wait_for_a_barrier() {
+    for (key, lease) in [(root_key(KEY + 1), REVOCATION_LEASE), (ADMIN_TOKEN, ROTATION_LEASE)] {
+        // Two round trips of 70 ms.
+        let replica = replica(SimulatedOutcome::Fair, 140);
+        let waits_after = async |pause: Duration| {
+            sleep(pause).await;
+            let started = Instant::now();
+            assert_eq!(call_with(&replica, SETTLE, key).await, Code::Ok);
+            !started.elapsed().is_zero()
+        };
+        assert!(waits_after(Duration::ZERO).await);
+        // The short pauses put a call at every moment between two renewals.
+        let pauses = [Duration::from_secs(60); 2].into_iter().chain([Duration::from_millis(7); 400]);
+        for pause in pauses {
+            assert!(!waits_after(pause).await, "{key:?} after {pause:?}");
+        }
+        assert!(waits_after(RENEWED_FOR + lease).await);
     }
 }
 
@@ -192,14 +216,47 @@ async fn only_the_writes_of_the_admin_token_wait_on_a_replica_that_is_behind_or_
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_barrier_serves_calls_until_its_lease_expires() {
-    let replica = replica(SimulatedOutcome::Fair, 100);
-    for (pause, waits) in [(Duration::ZERO, true), (Duration::ZERO, false), (REVOCATION_LEASE, true)] {
-        sleep(pause).await;
-        let started = Instant::now();
-        assert_eq!(call(&replica, SETTLE, KEY + 1).await, Code::Ok);
-        assert_eq!(!started.elapsed().is_zero(), waits);
+async fn a_lease_counts_from_the_start_of_its_barrier_and_expires_without_a_quorum() {
+    for (key, lease) in [(root_key(KEY + 1), REVOCATION_LEASE), (ADMIN_TOKEN, ROTATION_LEASE)] {
+        let follower = Follower::after_revocation(50);
+        let (replica, started) = (api(Arc::clone(&follower)), Instant::now());
+        assert_eq!(call_with(&replica, SETTLE, key).await, Code::Ok);
+        // The first renewal has started, and succeeds later.
+        let renewed = started + lease * 2 / 5;
+        sleep_until(renewed + Duration::from_millis(10)).await;
+        follower.local.set_weather(SimulatedOutcome::NoQuorum);
+        sleep_until(renewed + lease - Duration::from_millis(10)).await;
+        assert_eq!(call_with(&replica, SETTLE, key).await, Code::Ok);
+        sleep_until(renewed + lease + Duration::from_millis(10)).await;
+        assert_eq!(call_with(&replica, SETTLE, key).await, Code::Unavailable);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_renewal_ends_without_a_quorum_or_after_one_failed_barrier_until_the_next_call() {
+    let follower = Follower::after_revocation(0);
+    let replica = api(Arc::clone(&follower));
+    // With `AnswerLost`, barriers fail although the replica believes that it has a quorum.
+    for (weather, barriers) in [(SimulatedOutcome::NoQuorum, 0), (SimulatedOutcome::AnswerLost, 1)] {
+        follower.local.set_weather(SimulatedOutcome::Fair);
+        assert_eq!(call(&replica, SETTLE, KEY + 1).await, Code::Ok);
+        assert_eq!(follower.barriers_within(Duration::from_millis(1_050)).await, 10);
+        follower.local.set_weather(weather);
+        assert_eq!(follower.barriers_within(RENEWED_FOR).await, barriers);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_or_dropped_api_starts_no_barrier() {
+    let follower = Follower::after_revocation(0);
+    let replica = api(Arc::clone(&follower));
+    assert_eq!(call(&replica, SETTLE, KEY + 1).await, Code::Ok);
+    sleep(RENEWED_FOR + REVOCATION_LEASE).await;
+    assert_eq!(follower.barriers_within(RENEWED_FOR).await, 0);
+    assert_eq!(call(&replica, SETTLE, KEY + 1).await, Code::Ok);
+    drop(replica);
+    assert_eq!(follower.barriers_within(RENEWED_FOR).await, 0);
+    assert_eq!(Arc::strong_count(&follower), 1, "the renewal keeps the replica alive");
 }
 
 #[tokio::test(start_paused = true)]
