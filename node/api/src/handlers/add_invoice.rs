@@ -14,9 +14,7 @@ use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::model::{Invoice, InvoiceState, InvoiceTerms};
 use mux_raft::machine::{Command, Rejection, Reply, RequestId, State};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
-use muxd_lightning::invoice::{
-    self, FallbackAddress, InvoiceDescription, InvoiceHash, InvoiceSpec, IssuedInvoice,
-};
+use muxd_lightning::invoice::{self, FallbackAddress, InvoiceDescription, InvoiceHash, InvoiceSpec};
 use muxd_lightning::secrets::Label;
 use muxd_replica::macaroon::RevocableKey;
 use sha2::{Digest as _, Sha256};
@@ -203,18 +201,19 @@ impl Context {
             &mut rand::rng(),
         )
         .map_err(|error| ApiError::Invalid(error.to_string()))?;
-        if params.origin == PreimageSource::Stateless {
-            record_payment_hash(&issued.hash);
-            return Ok(CreatedInvoice {
-                hash: issued.hash,
-                secret: issued.secret,
-                payment_request: issued.payment_request,
-                expires_at_ms: issued.terms.expires_at_ms - log_offset_s * 1_000,
-                add_index: 0,
-                warnings,
-            });
+        let created = CreatedInvoice {
+            hash: issued.hash,
+            secret: issued.secret,
+            payment_request: issued.payment_request,
+            expires_at_ms: issued.terms.expires_at_ms - log_offset_s * 1_000,
+            add_index: 0,
+            warnings,
+        };
+        if is_stored {
+            return self.store(params, created, issued.terms, deadline).await;
         }
-        self.store(params, issued, warnings, deadline).await
+        record_payment_hash(&created.hash);
+        Ok(created)
     }
 
     /// Waits for a read barrier, so that this replica's state is up to date.
@@ -270,8 +269,8 @@ impl Context {
     async fn store(
         &self,
         params: &InvoiceParams,
-        issued: IssuedInvoice,
-        warnings: Vec<String>,
+        issued: CreatedInvoice,
+        terms: InvoiceTerms,
         deadline: Instant,
     ) -> Result<CreatedInvoice, ApiError> {
         let (description, description_hash) = stored_description(params);
@@ -279,7 +278,7 @@ impl Context {
         let new = NewInvoice {
             hash,
             secret: issued.secret.clone(),
-            terms: issued.terms,
+            terms,
             payment_request: issued.payment_request.clone(),
             description: description.to_owned(),
             description_hash,
@@ -298,6 +297,10 @@ impl Context {
         let request = if is_own_hash { request } else { request.or_else(fresh_request) };
         let stored = match self.submit(command, request, deadline).await {
             Ok(Committed { reply: Reply::InvoiceAdded { add_index }, .. }) => {
+                // Only an idempotency key can yield the reply to another call.
+                if params.idempotency_key.is_empty() {
+                    return Ok(CreatedInvoice { add_index, ..issued });
+                }
                 self.invoice_by_add_index(add_index, hash).await?
             }
             Ok(other) => return Err(ApiError::unexpected(&other.reply)),
@@ -318,7 +321,7 @@ impl Context {
         let is_earlier = stored.payment_request != issued.payment_request;
         // Check `settles_alike` even if the payment requests are equal: a hold invoice and an invoice with the matching
         // preimage get the same payment request if they are created in the same second.
-        if !settles_alike(params, &stored) || (is_earlier && !is_same(params, &issued, &stored)) {
+        if !settles_alike(params, &stored) || (is_earlier && !is_same(params, &issued, &terms, &stored)) {
             return Err(ApiError::Exists(
                 "the idempotency key was already used for an invoice with different parameters".into(),
             ));
@@ -329,7 +332,7 @@ impl Context {
                 "the idempotency key belongs to an invoice that {how}; that invoice is returned unchanged: use another key to create a new invoice"
             )],
             // An earlier call's invoice is still payable and has the same parameters, so the same warnings apply.
-            None => warnings,
+            None => issued.warnings,
         };
         Ok(CreatedInvoice {
             hash: stored.hash,
@@ -391,7 +394,7 @@ fn settles_alike(params: &InvoiceParams, stored: &Invoice) -> bool {
 
 /// Returns whether the invoice stored for an idempotency key matches the current request, from which `issued` was
 /// created. Route hints and creation times are ignored.
-fn is_same(params: &InvoiceParams, issued: &IssuedInvoice, stored: &Invoice) -> bool {
+fn is_same(params: &InvoiceParams, issued: &CreatedInvoice, wanted: &InvoiceTerms, stored: &Invoice) -> bool {
     let (description, description_hash) = stored_description(params);
     let is_hash_right = match &params.origin {
         PreimageSource::Own | PreimageSource::Stateless => true,
@@ -400,7 +403,7 @@ fn is_same(params: &InvoiceParams, issued: &IssuedInvoice, stored: &Invoice) -> 
     let terms = |terms: &InvoiceTerms| (terms.kind, terms.amount_msat, terms.min_final_cltv);
     is_hash_right
         && (stored.description.as_str(), stored.description_hash) == (description, description_hash)
-        && terms(&stored.terms) == terms(&issued.terms)
+        && terms(&stored.terms) == terms(wanted)
         && invoice::have_same_conditions(&stored.payment_request, &issued.payment_request)
 }
 
