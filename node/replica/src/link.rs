@@ -45,4 +45,4 @@ pub(crate) use lnd_calls::tips::old_block_age;
 pub use reach::{ListedChannel, Reach, Visibility};
 pub use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
-pub use view::{FrontNodeView, ProtectionGaps};
+pub use view::{FrontNodeView, NodeFacts, ProtectionGaps};

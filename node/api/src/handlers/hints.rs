@@ -21,9 +21,8 @@ use super::error::ApiError;
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
-use muxd_front_node::NodeKind;
 use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, excessive_fee_warning, select_hints};
-use muxd_replica::link::{FrontNodeView, LinkStatus, Reach};
+use muxd_replica::link::{LinkStatus, NodeFacts, Reach};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first hop of each two-hop hint, by front node.
@@ -36,47 +35,22 @@ pub(super) struct HintSelection {
     pub(super) warnings: Vec<String>,
 }
 
-/// What this replica knows about a front node. `reach` is `None` if it has no channel list.
-#[derive(Clone, Debug, Default)]
-pub(super) struct NodeFacts {
-    zone: String,
-    kind: Option<NodeKind>,
-    reach: Option<Reach>,
-    /// Whether this replica is connected to the node through a proxy.
-    is_proxied: bool,
-    refuses_blinded: bool,
-}
-
 type FactsByNode = BTreeMap<NodePubkey, NodeFacts>;
 
 impl Context {
     pub(super) fn node_facts(&self) -> FactsByNode {
         match self.running_links.get() {
-            Some(links) => links
-                .views()
-                .into_iter()
-                .map(|FrontNodeView { node, zone, kind, reach, client, refuses_blinded, .. }| {
-                    let is_proxied = client.is_some_and(|client| client.is_shared());
-                    (node, NodeFacts { zone, kind, reach, is_proxied, refuses_blinded })
-                })
-                .collect(),
-            None => (self.links)().iter().map(|link| (link.node, NodeFacts::of_status(link))).collect(),
+            Some(links) => links.node_facts(),
+            None => (self.links)().iter().map(|link| (link.node, facts_of(link))).collect(),
         }
     }
 }
 
-impl NodeFacts {
-    /// Estimates the reach from a link's status, for a program that runs the API without this crate's links.
-    fn of_status(link: &LinkStatus) -> Self {
-        let liquidity_msat = if link.is_public == Some(false) { Some(0) } else { link.receivable_msat };
-        Self {
-            zone: String::new(),
-            kind: None,
-            is_proxied: false,
-            refuses_blinded: false,
-            reach: liquidity_msat.map(|liquidity_msat| Reach { liquidity_msat, ..Reach::default() }),
-        }
-    }
+/// Estimates the reach from a link's status, for a program that runs the API without this crate's links.
+fn facts_of(link: &LinkStatus) -> NodeFacts {
+    let liquidity_msat = if link.is_public == Some(false) { Some(0) } else { link.receivable_msat };
+    let reach = liquidity_msat.map(|liquidity_msat| Reach { liquidity_msat, ..Reach::default() });
+    NodeFacts { reach, ..NodeFacts::default() }
 }
 
 /// Describes a node for the selection. A node whose liquidity is unknown is assumed to have just enough.
@@ -237,6 +211,7 @@ mod tests {
     use mux_raft::machine::RequestId;
     use mux_raft::machine::command::{ChainTip, Command};
     use mux_raft::machine::model::{FrontNodePolicy, INTERRUPTION_MS};
+    use muxd_front_node::NodeKind;
 
     /// Returns a cluster with two healthy front nodes, `n1` and `n2`.
     fn cluster() -> LocalConsensus {

@@ -4,7 +4,7 @@ use super::node_locks::NodeLocks;
 use super::refusals::{RecentRefusals, RefusedHtlc};
 use super::status::LinkPhase;
 use super::supervisor::{Supervisor, SupervisorContext};
-use super::view::{CurrentConnection, FrontNodeView};
+use super::view::{CurrentConnection, FrontNodeView, NodeFacts};
 use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
 use crate::config::Security;
@@ -242,6 +242,14 @@ impl Links {
         });
         excuse_late_copies(copies.collect());
         views
+    }
+
+    /// Returns what the choice of route hints needs to know about each front node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn node_facts(&self) -> BTreeMap<NodePubkey, NodeFacts> {
+        let running = self.running.read();
+        running.values().map(|link| (link.front.node, link.connection.facts(&link.front))).collect()
     }
 
     /// Returns the node's connection, if its link already has these addresses and certificates.

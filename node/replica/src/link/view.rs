@@ -60,6 +60,18 @@ pub struct FrontNodeView {
     pub(crate) is_chain_stalled: bool,
 }
 
+/// The part of a [`FrontNodeView`] that each new invoice needs for its route hints.
+#[derive(Clone, Debug, Default)]
+#[doc(hidden)]
+pub struct NodeFacts {
+    pub zone: String,
+    pub kind: Option<NodeKind>,
+    pub reach: Option<Reach>,
+    /// Whether this replica is connected to the node through a proxy.
+    pub is_proxied: bool,
+    pub refuses_blinded: bool,
+}
+
 /// What this replica cannot do at a front node, because of its macaroon, its configuration or the node's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[doc(hidden)]
@@ -212,6 +224,17 @@ impl CurrentConnection {
     pub(super) fn listed(&self, list: ChannelList) {
         if let Some(connection) = &*self.connection.read() {
             connection.lists.send_replace(list);
+        }
+    }
+
+    pub(super) fn facts(&self, front: &FrontNodeConfig) -> NodeFacts {
+        let connection = self.connection.read();
+        NodeFacts {
+            zone: front.zone.clone(),
+            kind: *self.kind.read(),
+            reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
+            is_proxied: connection.as_ref().is_some_and(|connection| connection.client.is_shared()),
+            refuses_blinded: *self.refuses_blinded.read(),
         }
     }
 
