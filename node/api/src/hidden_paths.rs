@@ -85,6 +85,10 @@ fn edit_status(headers: &mut HeaderMap) {
 
 /// Returns the edited gRPC messages, or `None` if they have no path. tonic puts only whole messages into a frame.
 fn edit_messages(kind: &MessageDescriptor, mut data: &[u8]) -> Option<Bytes> {
+    // Every path has a slash, so most responses need no decoding.
+    if !data.contains(&b'/') {
+        return None;
+    }
     let (mut messages, mut is_edited) = (Vec::new(), false);
     while let Some(([_compression, length @ ..], rest)) = data.split_first_chunk::<5>() {
         let (encoded, rest) = rest.split_at_checked(u32::from_be_bytes(*length).try_into().ok()?)?;

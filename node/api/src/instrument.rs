@@ -74,10 +74,10 @@ where
             count(method, Code::ResourceExhausted, Duration::ZERO);
             return Box::pin(async { Ok(too_many().into_http()) });
         };
-        let answer = trace::scope(Some(context), self.inner.call(request)).instrument(span.clone());
+        let answer = trace::scope(Some(context), self.inner.call(request));
         let stop = self.stop.clone();
         let mut call = CountedCall { method, started, code: Code::Cancelled };
-        Box::pin(async move {
+        let answered = async move {
             let mut answer = tokio::select! {
                 biased;
                 answer = answer => answer?,
@@ -92,9 +92,9 @@ where
             let code = format!("{code:?}");
             let handling = started.elapsed();
             let handling_ms = u64::try_from(handling.as_millis()).unwrap_or(u64::MAX);
-            span.in_scope(|| trace_step!(Some(context), code, handling_ms, "call answered"));
+            trace_step!(Some(context), code, handling_ms, "call answered");
             drop(call);
-            Ok(match place {
+            Ok::<_, S::Error>(match place {
                 None => answer,
                 // The call counts towards the connection's limit until its response ends or the client cancels.
                 Some(place) => answer.map(|body| {
@@ -104,7 +104,8 @@ where
                     }))
                 }),
             })
-        })
+        };
+        Box::pin(answered.instrument(span))
     }
 }
 

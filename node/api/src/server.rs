@@ -12,7 +12,9 @@ use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
 use crate::sharing::share_replica;
 use anyhow::anyhow;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::Response;
 use mux_proto::lnmux::service_server::ServiceServer;
 use mux_proto::mux::v1::address_service_server::AddressServiceServer;
 use mux_proto::mux::v1::application_service_server::ApplicationServiceServer;
@@ -168,7 +170,15 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
         .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));
     let routes = add_lnd_services(routes, &context).into_axum_router();
-    routes.layer((from_fn(audit::log_action), from_fn_with_state(context, answer_elsewhere)))
+    routes.layer(from_fn_with_state(context, serve))
+}
+
+/// Refuses an unserved RPC, or runs and audits the call. This is one layer, because each outer layer clones it.
+async fn serve(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
+    if let Some(refusal) = answer_elsewhere(&context, request.uri().path()) {
+        return refusal.into_http();
+    }
+    audit::log_action(request, next).await
 }
 
 /// The client API's services with their middleware, independent of the transport.

@@ -12,6 +12,9 @@ pub fn timeout_of(headers: &HeaderMap) -> Option<Duration> {
 
 /// Subtracts the time for which a request has waited from its timeout, because handlers derive their deadline from it.
 pub fn shorten_timeout(headers: &mut HeaderMap, waited: Duration) {
+    if waited < Duration::from_millis(1) {
+        return;
+    }
     // The value has at most eight digits.
     let left_ms =
         timeout_of(headers).map(|timeout| timeout.saturating_sub(waited).as_millis().min(99_999_999));

@@ -2,26 +2,15 @@
 //! nodes.
 
 use crate::handlers::context::Context;
-use axum::extract::{Request, State};
-use axum::middleware::Next;
-use axum::response::Response;
 use muxd_replica::rpc::{self, LND_PACKAGES};
-use std::sync::Arc;
 use tonic::{Code, Status};
 
 /// The longest method name that is echoed in the error, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Responds with UNIMPLEMENTED to LND's RPCs that a replica does not serve, and passes all other calls on.
-pub(crate) async fn answer_elsewhere(
-    State(context): State<Arc<Context>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    match call_of_lnd(request.uri().path()).filter(|_| rpc::find(request.uri().path()).is_none()) {
-        None => next.run(request).await,
-        Some(call) => not_served(&context, call).into_http(),
-    }
+/// Returns UNIMPLEMENTED for one of LND's RPCs that a replica does not serve.
+pub(crate) fn answer_elsewhere(context: &Context, path: &str) -> Option<Status> {
+    call_of_lnd(path).filter(|_| rpc::find(path).is_none()).map(|call| not_served(context, call))
 }
 
 fn call_of_lnd(path: &str) -> Option<&str> {
