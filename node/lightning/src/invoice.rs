@@ -9,6 +9,7 @@
 
 mod blinded;
 mod create;
+mod encode;
 mod fallback;
 mod parse;
 mod payable;

@@ -1,15 +1,15 @@
-use super::{FallbackAddress, currency};
+use super::{FallbackAddress, currency, encode};
 use crate::keys::{ClusterKeys, Network};
 use crate::secrets::{Issuer, KEY_EPOCH, Label, TermsError};
 use bitcoin::hashes::{Hash as _, sha256};
 use lightning_invoice::{
-    Bolt11Invoice, Bolt11InvoiceDescription, CreationError, Description, InvoiceBuilder,
-    PaymentSecret as WireSecret, RouteHint, RouteHintHop, RoutingFees, Sha256,
+    Bolt11InvoiceDescription, CreationError, Description, InvoiceBuilder, PaymentSecret as WireSecret,
+    RouteHint, RouteHintHop, RoutingFees, Sha256,
 };
 use mux_machine::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_machine::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use rand::CryptoRng;
-use secp256k1::{PublicKey, SECP256K1};
+use secp256k1::PublicKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -181,7 +181,7 @@ pub fn create_with_entry_hops(
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
     let (secret, hash, terms) = issue_secret(keys, spec, issuer, now_s, rng)?;
-    let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?.to_string();
+    let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?;
     Ok(IssuedInvoice { payment_request, hash, secret, terms })
 }
 
@@ -232,7 +232,7 @@ pub fn recreate(
     created_s: u64,
     (hash, secret): (&PaymentHash, &PaymentSecret),
 ) -> Result<String, InvoiceError> {
-    Ok(sign(keys, network, (spec, &BTreeMap::new()), created_s, (hash, secret))?.to_string())
+    sign(keys, network, (spec, &BTreeMap::new()), created_s, (hash, secret))
 }
 
 fn check(spec: &InvoiceSpec) -> Result<(), InvoiceError> {
@@ -278,7 +278,7 @@ fn sign(
     (spec, entry_hops): (&InvoiceSpec, &BTreeMap<NodePubkey, Hint>),
     now_s: u64,
     (hash, secret): (&PaymentHash, &PaymentSecret),
-) -> Result<Bolt11Invoice, InvoiceError> {
+) -> Result<String, InvoiceError> {
     let description = match &spec.description {
         InvoiceDescription::Plain(text) => Bolt11InvoiceDescription::Direct(
             Description::new(text.clone()).map_err(|_| InvoiceError::DescriptionTooLong(text.len()))?,
@@ -305,7 +305,7 @@ fn sign(
         let hops = entry_hops.get(&hint.node).into_iter().chain([hint]).map(hop);
         builder = builder.private_route(RouteHint(hops.collect::<Result<_, _>>()?));
     }
-    let signed = builder.build_signed(|digest| SECP256K1.sign_ecdsa_recoverable(digest, keys.node_secret()));
+    let signed = builder.build_raw().map(|raw| encode::signed(&raw, keys.node_secret()));
     signed.map_err(|error| match error {
         CreationError::InvalidAmount => InvoiceError::AmountTooLarge(spec.amount_msat.0),
         CreationError::DescriptionTooLong => InvoiceError::DescriptionTooLong(0),
