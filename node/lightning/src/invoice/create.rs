@@ -10,6 +10,7 @@ use mux_machine::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_machine::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use rand::CryptoRng;
 use secp256k1::PublicKey;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -37,6 +38,9 @@ pub const PAYABLE_BLOCKS_MAX: u32 = 1008;
 
 /// Maximum number of route hints (LND's limit). Only three or four fit into a QR code that phones can scan.
 pub const HINTS_MAX: usize = 20;
+
+/// The number of parsed hint keys that a thread remembers.
+const PARSED_KEYS_MAX: usize = 256;
 
 /// Total bitcoin supply, in msat.
 const SUPPLY_MSAT: u64 = 21_000_000 * 100_000_000 * 1000;
@@ -317,8 +321,22 @@ fn sign(
     })
 }
 
+/// Parses a hint's key, and remembers it. Parsing takes a square root, and every invoice names the same few nodes.
 pub(super) fn node_key(hint: &Hint) -> Result<PublicKey, InvoiceError> {
-    PublicKey::from_slice(&hint.node.0).map_err(|_| InvoiceError::InvalidHint(hint.node))
+    thread_local! {
+        static PARSED: RefCell<BTreeMap<NodePubkey, PublicKey>> = const { RefCell::new(BTreeMap::new()) };
+    }
+    PARSED.with_borrow_mut(|parsed| {
+        if let Some(key) = parsed.get(&hint.node) {
+            return Ok(*key);
+        }
+        let key = PublicKey::from_slice(&hint.node.0).map_err(|_| InvoiceError::InvalidHint(hint.node))?;
+        if parsed.len() >= PARSED_KEYS_MAX {
+            parsed.clear();
+        }
+        parsed.insert(hint.node, key);
+        Ok(key)
+    })
 }
 
 fn hop(hint: &Hint) -> Result<RouteHintHop, InvoiceError> {
