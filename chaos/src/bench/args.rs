@@ -118,7 +118,7 @@ pub enum Measurement {
     Receipts,
     /// Measure the firewall's time per decision with 2,000 peers, and its memory under forwards to invented scids.
     Firewall,
-    /// Compare rules for choosing route hints by success rate and attempts at LDK's router.
+    /// Compare the replica's route hints with hints for all nodes, by success rate and attempts at LDK's router.
     Hints,
     /// Prepare a cluster with many settled invoices and 2,000 peers for `chaos/console/measure.js`, and keep it running.
     Console,

@@ -38,8 +38,6 @@ pub(super) struct PublicChannel {
 pub(super) struct FrontNode {
     /// The inbound liquidity of its public channels.
     pub(super) public_msat: u64,
-    /// The inbound liquidity of its private channel, which the payer cannot find.
-    pub(super) private_msat: u64,
     /// The peer that provides most of the public liquidity.
     pub(super) main_peer: usize,
 }
@@ -105,8 +103,7 @@ impl Network {
     fn add_front_node(&mut self, rng: &mut StdRng, peers: [usize; 2], inbound_msat: f64) {
         let private_share: f64 = if rng.random_ratio(1, 3) { rng.random_range(0.5..0.9) } else { 0.0 };
         let main_share: f64 = rng.random_range(0.5..0.9);
-        let private_msat = (inbound_msat * private_share) as u64;
-        let mut node = FrontNode { public_msat: 0, private_msat, main_peer: peers[0] };
+        let mut node = FrontNode { public_msat: 0, main_peer: peers[0] };
         for (peer, share) in peers.into_iter().zip([main_share, 1.0 - main_share]) {
             let peer_share: f64 = rng.random_range(0.2..1.0);
             let capacity_msat = inbound_msat * (1.0 - private_share) * share / peer_share;

@@ -10,8 +10,8 @@ const Z: f64 = 1.96;
 pub(super) struct Trial {
     /// The amount in percent of the reachable liquidity.
     pub(super) amount_percent: f64,
-    /// The attempts with the old rule, the new rule and all nodes named. `None` if the payment failed.
-    pub(super) attempts: [Option<u32>; 3],
+    /// The attempts with the replica's rule and with all nodes named. `None` if the payment failed.
+    pub(super) attempts: [Option<u32>; 2],
 }
 
 /// The outcomes of the same payments under each rule.
@@ -21,16 +21,10 @@ pub struct HintComparison {
     pub name: String,
     /// Number of payments for each rule.
     pub payments: usize,
-    /// The replica's former rule.
-    pub old: HintRuleStats,
-    /// The replica's current rule.
+    /// The replica's rule.
     pub new: HintRuleStats,
     /// Invoices that name every front node.
     pub all: HintRuleStats,
-    /// Number of payments that succeeded with the new rule and failed with the old one.
-    pub only_new: usize,
-    /// Number of payments that succeeded with the old rule and failed with the new one.
-    pub only_old: usize,
 }
 
 /// The outcomes under one rule.
@@ -51,10 +45,8 @@ pub struct HintRuleStats {
 
 impl HintComparison {
     pub(super) fn of(name: String, trials: &[Trial]) -> Self {
-        let [old, new, all] = [0, 1, 2].map(|rule| HintRuleStats::of(trials, rule));
-        let only_new = trials.iter().filter(|trial| matches!(trial.attempts, [None, Some(_), _])).count();
-        let only_old = trials.iter().filter(|trial| matches!(trial.attempts, [Some(_), None, _])).count();
-        Self { name, payments: trials.len(), old, new, all, only_new, only_old }
+        let [new, all] = [0, 1].map(|rule| HintRuleStats::of(trials, rule));
+        Self { name, payments: trials.len(), new, all }
     }
 }
 
@@ -97,10 +89,10 @@ mod tests {
 
     #[test]
     fn attempts_cover_only_the_payments_that_every_rule_completed() {
-        let trials = [[Some(1), Some(2), Some(3)], [None, Some(9), Some(9)], [None; 3]]
+        let trials = [[Some(2), Some(3)], [None, Some(9)], [None; 2]]
             .map(|attempts| Trial { amount_percent: 1.0, attempts });
         let all = HintComparison::of(String::new(), &trials);
-        assert_eq!((all.old.paid, all.new.paid, all.only_new, all.only_old), (1, 2, 1, 0));
-        assert_eq!([all.old.attempts, all.new.attempts, all.all.attempts], [1.0, 2.0, 3.0]);
+        assert_eq!((all.new.paid, all.all.paid), (1, 2));
+        assert_eq!([all.new.attempts, all.all.attempts], [2.0, 3.0]);
     }
 }
