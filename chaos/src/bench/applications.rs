@@ -6,7 +6,7 @@
 use super::{
     BenchOptions, history,
     quantiles::{Quantiles, micros},
-    setup,
+    setup::{self, add_application},
     throughput::LoadedCluster,
     usage,
 };
@@ -17,7 +17,6 @@ use crate::{
 use anyhow::{Context as _, Result, ensure};
 use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription, ListInvoiceRequest};
 use mux_proto::mux::v1::EventKind;
-use mux_raft::types::ApplicationId;
 use serde::Serialize;
 use std::{
     ffi::OsString,
@@ -110,16 +109,6 @@ async fn fill(cluster: &Cluster, invoices: usize, window: usize, progress: &Prog
         setup::settled_everywhere(cluster, loaded.settled).await?;
     }
     Ok(())
-}
-
-/// Saves the application's macaroon in the cluster's directory.
-async fn add_application(cluster: &Cluster, name: &str) -> Result<ApplicationId> {
-    let (id, dir) = (ApplicationId(rand::random()), cluster.dir().display().to_string());
-    let id_text = id.to_string();
-    let added =
-        cluster.muxcli(0, &["app", "add", name, "--id", id_text.as_str(), "--dir", dir.as_str()]).await?;
-    ensure!(added.done(), "cannot add an application: {}", added.err);
-    Ok(id)
 }
 
 async fn time<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Result<Quantiles> {

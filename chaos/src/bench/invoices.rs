@@ -12,7 +12,7 @@ use serde::Serialize;
 use std::time::Instant;
 
 /// Number of concurrent calls, distributed round-robin over the replicas.
-pub(super) const CALLS: usize = 32;
+const CALLS: usize = 32;
 
 const COUNT: usize = 10_000;
 
@@ -52,14 +52,14 @@ pub(super) fn request(stateless: bool) -> AddInvoiceRequest {
 }
 
 pub(super) async fn make(cluster: &Cluster, count: usize, stateless: bool) -> Result<InvoiceCreationStats> {
-    make_with(cluster, (count, CALLS), || request(stateless)).await
+    make_with(cluster, count, || request(stateless)).await
 }
 
 /// Creates `count` invoices of one kind in concurrent calls, calling `request` once for each.
 #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
 pub(super) async fn make_with(
     cluster: &Cluster,
-    (count, concurrent): (usize, usize),
+    count: usize,
     request: impl Fn() -> AddInvoiceRequest,
 ) -> Result<InvoiceCreationStats> {
     let stateless = request().stateless;
@@ -73,14 +73,14 @@ pub(super) async fn make_with(
                 client.add_invoice(request).await.map(|_| micros(began.elapsed()))
             })
         })
-        .buffer_unordered(concurrent);
+        .buffer_unordered(CALLS);
     let mut samples = Vec::with_capacity(count);
     while let Some(ended) = calls.next().await {
         samples.push(ended??);
     }
     Ok(InvoiceCreationStats {
         kind: if stateless { "stateless" } else { "stored" },
-        calls: concurrent,
+        calls: CALLS,
         made: samples.len(),
         per_s: samples.len() as f64 / began.elapsed().as_secs_f64(),
         answered: Quantiles::of(samples),

@@ -157,7 +157,7 @@ async fn expire(
         expiry_secs: moment.saturating_duration_since(Instant::now()).as_secs().max(1),
         ..invoices::request(false)
     };
-    invoices::make_with(cluster, (invoices, invoices::CALLS), request).await?;
+    invoices::make_with(cluster, invoices, request).await?;
     tokio::time::sleep_until(moment.into()).await;
     let (calls, _) = call(cluster, Duration::from_secs(seconds.min(20))).await?;
     let made = u64::try_from(calls.count).unwrap_or(u64::MAX);

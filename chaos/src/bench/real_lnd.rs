@@ -47,7 +47,7 @@ impl RealLndResults {
         let Plan { rounds, payments, window, samples } = self.plan;
         vec![
             ("LND", format!("{}, 2 payers and 3 front nodes, {CHANNELS} channels", self.lnd_version)),
-            ("cluster", "3 replicas, 3 proxies with standbys, stored invoices".into()),
+            ("cluster", "3 replicas, 3 proxies with standbys, stored invoices of an application".into()),
             ("rounds", rounds.to_string()),
             ("payments", format!("{payments} with {window} in flight, then {samples} one at a time")),
             ("amount", format!("{AMOUNT_SAT} sat")),
@@ -122,9 +122,9 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn measure(self) -> Result<Figures> {
-        let cluster = self.deployment.map(|deployment| &deployment.cluster);
+        let replica = self.deployment.map(|deployment| &deployment.clients[0]);
         let total = WARM_UP + self.plan.payments + self.plan.samples;
-        let mut payments = self.network.prepare(cluster, total).await?;
+        let mut payments = self.network.prepare(replica, total).await?;
         let (single, loaded) = (payments.split_off(total - self.plan.samples), payments.split_off(WARM_UP));
         send(payments, self.plan.window).await?;
         self.wait_settled(WARM_UP).await?;

@@ -2,7 +2,8 @@
 
 use super::{BenchOptions, usage::CpuMeter};
 use crate::cluster::{Cluster, ClusterOptions, Executable, Replica, ReplicaClient, until};
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use mux_raft::types::ApplicationId;
 use std::{path::PathBuf, time::Duration};
 
 /// Timeout for the cluster to reach a requested state.
@@ -63,6 +64,7 @@ pub(super) fn settings(options: &BenchOptions) -> Vec<(&'static str, String)> {
             "invoices",
             "auto-settled and issued in advance: stored in compare and zones, otherwise stateless".into(),
         ),
+        ("macaroon", "an application's in compare and applications, otherwise the admin's".into()),
         ("everything else", "defaults".into()),
     ]
 }
@@ -186,6 +188,40 @@ pub(super) async fn healthy(cluster: &mut Cluster) -> Result<()> {
 
 pub(super) fn clients(cluster: &Cluster) -> Vec<ReplicaClient> {
     cluster.replicas.iter().map(|replica| replica.client.clone()).collect()
+}
+
+/// Adds an application, and returns a client with its macaroon for each replica.
+pub(super) async fn application_clients(cluster: &Cluster) -> Result<Vec<ReplicaClient>> {
+    wait_level(cluster).await?;
+    add_application(cluster, "shop").await?;
+    let added_at = cluster.replicas[0].client.status().await?.commit_index;
+    let (macaroon, mut clients) = (cluster.dir().join("shop.macaroon"), Vec::new());
+    for Replica { client, .. } in &cluster.replicas {
+        let applied = || async move { (client.status().await.ok()?.applied_index >= added_at).then_some(()) };
+        until("every replica knows the application", READY, applied).await?;
+        clients.push(client.with_macaroon(&macaroon)?);
+    }
+    Ok(clients)
+}
+
+/// Waits for the newest feature level of the replicas' version, which `--muxd` can make older than this program.
+async fn wait_level(cluster: &Cluster) -> Result<()> {
+    let reached = || async move {
+        let status = cluster.replicas[0].client.status().await.ok()?;
+        let newest = status.members.iter().map(|member| member.feature_level_max).max()?;
+        (newest > 1 && status.feature_level == newest).then_some(())
+    };
+    Ok(until("the cluster is at its newest feature level", READY, reached).await?)
+}
+
+/// Saves the application's macaroon in the cluster's directory.
+pub(super) async fn add_application(cluster: &Cluster, name: &str) -> Result<ApplicationId> {
+    let (id, dir) = (ApplicationId(rand::random()), cluster.dir().display().to_string());
+    let id_text = id.to_string();
+    let added =
+        cluster.muxcli(0, &["app", "add", name, "--id", id_text.as_str(), "--dir", dir.as_str()]).await?;
+    ensure!(added.done(), "cannot add an application: {}", added.err);
+    Ok(id)
 }
 
 /// Creates a client with its own connection to the replica.

@@ -224,6 +224,10 @@ fn the_comparison_has_a_point_and_a_label_for_every_load() {
     let report = bench(&["compare", "--quick", "--json", "--plot", plot.to_str().unwrap()]);
     let median = &report["compare"][0]["median"];
     assert!(median["invoices_per_s"].as_f64() > Some(0.0) && median["stateless_per_s"].as_f64() > Some(0.0));
+    for calls in ["add_invoice", "sparse_add_invoice"] {
+        let [p50, p99] = ["p50", "p99"].map(|rank| median[format!("{calls}_{rank}_ms")].as_f64().unwrap());
+        assert!(0.0 < p50 && p50 <= p99, "{calls} in {median}");
+    }
     let (loads, svg) = (median["loads"].as_array().unwrap(), std::fs::read_to_string(plot).unwrap());
     assert_eq!(Vec::from_iter(loads.iter().map(|load| count(load, "in_flight"))), [1, 4, 16, 64, 256]);
     assert!(svg.contains("cluster, p99") && svg.contains("\n256\n"), "{svg}");

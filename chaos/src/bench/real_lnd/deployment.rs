@@ -4,7 +4,7 @@ use super::figures::{Figure, Figures};
 use super::network::{NETWORK, Network};
 use crate::bench::BenchOptions;
 use crate::bench::setup::{self, READY, REPLICAS, SPREAD};
-use crate::cluster::{Cluster, Executable, ProcessPlacement, ProxyProcess, metric, until};
+use crate::cluster::{Cluster, Executable, ProcessPlacement, ProxyProcess, ReplicaClient, metric, until};
 use anyhow::{Context as _, Result, ensure};
 use mux_testbed::real::{Lnd, PERMISSIONS};
 use std::collections::BTreeSet;
@@ -12,6 +12,8 @@ use std::ffi::OsString;
 
 pub(super) struct Deployment {
     proxies: Vec<ProxyProcess>,
+    /// A client with an application's macaroon for each replica.
+    pub(super) clients: Vec<ReplicaClient>,
     /// Declared last, because its directory has the proxies' files.
     pub(super) cluster: Cluster,
 }
@@ -20,23 +22,14 @@ impl Deployment {
     pub(super) async fn start(options: &BenchOptions, network: &Network, round: usize) -> Result<Self> {
         let mut layout = setup::layout(options, &format!("real-lnd/round-{round}"), (REPLICAS, 0))?;
         layout.settings.push(("cluster.network".to_owned(), format!("{NETWORK:?}")));
-        let mut deployment = Self { proxies: Vec::new(), cluster: Cluster::start(layout).await? };
-        deployment.wait_level().await?;
+        let cluster = Cluster::start(layout).await?;
+        let clients = setup::application_clients(&cluster).await?;
+        let mut deployment = Self { proxies: Vec::new(), clients, cluster };
         for front in &network.fronts {
             deployment.add(options, front).await?;
         }
         deployment.wait_links().await?;
         Ok(deployment)
-    }
-
-    /// Waits for the newest feature level of the replicas' version, which `--muxd` can make older than this program.
-    async fn wait_level(&self) -> Result<()> {
-        let reached = || async {
-            let status = self.cluster.replicas[0].client.status().await.ok()?;
-            let newest = status.members.iter().map(|member| member.feature_level_max).max()?;
-            (newest > 1 && status.feature_level == newest).then_some(())
-        };
-        Ok(until("the cluster is at its newest feature level", READY, reached).await?)
     }
 
     async fn add(&mut self, options: &BenchOptions, front: &Lnd) -> Result<()> {

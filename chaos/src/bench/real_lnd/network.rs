@@ -1,6 +1,6 @@
 //! Two real payers with a channel to each of three real front nodes, and the payments between them.
 
-use crate::cluster::{Cluster, until};
+use crate::cluster::{ReplicaClient, until};
 use anyhow::{Context as _, Result, ensure};
 use mux_proto::{lnrpc::WalletState, mux::v1::AddInvoiceRequest};
 use mux_testbed::real::{CAPACITY, Chain, FRONT_NODE, LND_0_21, Lnd, TIMEOUT, rpc};
@@ -84,8 +84,12 @@ impl Network {
         Ok(())
     }
 
-    /// Creates invoices in the cluster, or else at the front nodes, and assigns them to the channels in turn.
-    pub(super) async fn prepare(&self, cluster: Option<&Cluster>, count: usize) -> Result<Vec<Payment>> {
+    /// Creates invoices at the replica, or else at the front nodes, and assigns them to the channels in turn.
+    pub(super) async fn prepare(
+        &self,
+        replica: Option<&ReplicaClient>,
+        count: usize,
+    ) -> Result<Vec<Payment>> {
         let mut routes = Vec::new();
         for (payer, front) in self.pairs() {
             let channel = payer.channels().await?.into_iter().find(|one| one.remote_pubkey == front.pubkey);
@@ -93,10 +97,10 @@ impl Network {
         }
         let mut payments = Vec::new();
         for (payer, front, chan_id) in routes.into_iter().cycle().take(count) {
-            let (invoice, last_hop) = if let Some(cluster) = cluster {
+            let (invoice, last_hop) = if let Some(replica) = replica {
                 let amount_msat = AMOUNT_SAT.unsigned_abs() * 1_000;
                 let request = AddInvoiceRequest { amount_msat, ..Default::default() };
-                (cluster.replicas[0].client.add_invoice(request).await?.payment_request, front)
+                (replica.add_invoice(request).await?.payment_request, front)
             } else {
                 let request = rpc::Invoice { value: AMOUNT_SAT, ..Default::default() };
                 let created: rpc::CreatedInvoice =

@@ -6,13 +6,17 @@ use crate::progress::ProgressLog;
 
 type Figure = fn(&ServerRound) -> Option<f64>;
 
-const FIGURES: [(&str, Figure); 6] = [
+const FIGURES: [(&str, Figure); 10] = [
     ("settled per second, 64 in flight", |round| {
         Some(round.loads.iter().find(|at| at.in_flight == MAIN_LOAD)?.per_s)
     }),
     ("p99 at that load, ms", |round| Some(round.loads.iter().find(|at| at.in_flight == MAIN_LOAD)?.p99_ms)),
     ("HTLC to SETTLE at low load, p50, ms", |round| Some(round.p50_ms)),
     ("HTLC to SETTLE at low load, p99, ms", |round| Some(round.p99_ms)),
+    ("AddInvoice, 4 ms apart, p50, ms", |round| Some(round.add_invoice_p50_ms)),
+    ("AddInvoice, 4 ms apart, p99, ms", |round| Some(round.add_invoice_p99_ms)),
+    ("AddInvoice, 110 ms apart, p50, ms", |round| Some(round.sparse_add_invoice_p50_ms)),
+    ("AddInvoice, 110 ms apart, p99, ms", |round| Some(round.sparse_add_invoice_p99_ms)),
     ("invoices per second", |round| Some(round.invoices_per_s)),
     ("stateless invoices per second", |round| round.stateless_per_s),
 ];
