@@ -82,6 +82,10 @@ pub struct BenchOptions {
     /// Number of rounds in `compare`, `offers` and `real-lnd`.
     #[arg(long, global = true, value_name = "N", default_value = "3")]
     pub rounds: NonZero<usize>,
+    /// Make `real-lnd` run the replicas on a core of their own. All other processes share the remaining cores, also
+    /// with plain LND. Needs `taskset` on the PATH.
+    #[arg(long, global = true)]
+    pub separate_cores: bool,
     /// Make `compare` write a plot of latency against load to this SVG file.
     #[arg(long, global = true, value_name = "FILE")]
     pub plot: Option<PathBuf>,

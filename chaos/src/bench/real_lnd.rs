@@ -1,5 +1,6 @@
 //! Compares payments to real LND nodes' own invoices with payments to a cluster behind the same nodes.
 
+mod cores;
 mod deployment;
 mod figures;
 mod meter;
@@ -10,6 +11,7 @@ pub use figures::{Figure, FigureSummary};
 use super::{BenchOptions, Quantiles, quantiles::micros, report::number, setup};
 use crate::progress::ProgressLog;
 use anyhow::{Result, ensure};
+use cores::SeparateCores;
 use deployment::Deployment;
 use figures::{Figures, ratios, summarize};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -34,6 +36,8 @@ pub struct RealLndResults {
     pub lnd_version: String,
     #[serde(flatten)]
     plan: Plan,
+    /// `None` if all processes share all cores.
+    separate_cores: Option<SeparateCores>,
     /// Figures with the front nodes' own invoices, while no replica or proxy runs.
     pub plain: BTreeMap<Figure, FigureSummary>,
     /// Figures with the cluster's invoices.
@@ -45,9 +49,11 @@ pub struct RealLndResults {
 impl RealLndResults {
     pub(super) fn settings(&self) -> Vec<(&'static str, String)> {
         let Plan { rounds, payments, window, samples } = self.plan;
+        let cores = self.separate_cores.as_ref();
         vec![
             ("LND", format!("{}, 2 payers and 3 front nodes, {CHANNELS} channels", self.lnd_version)),
             ("cluster", "3 replicas, 3 proxies with standbys, stored invoices of an application".into()),
+            ("cores", cores.map_or_else(|| "shared by all processes".to_owned(), SeparateCores::to_string)),
             ("rounds", rounds.to_string()),
             ("payments", format!("{payments} with {window} in flight, then {samples} one at a time")),
             ("amount", format!("{AMOUNT_SAT} sat")),
@@ -84,7 +90,9 @@ impl Plan {
 }
 
 pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<RealLndResults> {
-    let (plan, lnd) = (Plan::new(options)?, LND_0_21.program()?);
+    let plan = Plan::new(options)?;
+    let separate_cores = options.separate_cores.then(SeparateCores::reserve).transpose()?;
+    let lnd = LND_0_21.program()?;
     let temporary = tempfile::Builder::new().prefix("mux-real-").tempdir()?;
     let dir =
         std::path::absolute(options.dir.as_deref().unwrap_or_else(|| temporary.path()))?.join("real-lnd");
@@ -97,7 +105,8 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
         for has_cluster in if round % 2 == 1 { [false, true] } else { [true, false] } {
             let run = Run { plan, round, network: &network, deployment: None, progress };
             if has_cluster {
-                let deployment = Box::pin(Deployment::start(options, &network, round)).await?;
+                let deployment =
+                    Box::pin(Deployment::start(options, &network, separate_cores.as_ref(), round)).await?;
                 cluster.push(Box::pin(Run { deployment: Some(&deployment), ..run }.measure()).await?);
                 deployment.stop().await?;
             } else {
@@ -107,7 +116,14 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     }
     let lnd_version = network.fronts[0].info().await?.version;
     let ratios = summarize(&ratios(&plain, &cluster));
-    Ok(RealLndResults { lnd_version, plan, plain: summarize(&plain), cluster: summarize(&cluster), ratios })
+    Ok(RealLndResults {
+        lnd_version,
+        plan,
+        separate_cores,
+        plain: summarize(&plain),
+        cluster: summarize(&cluster),
+        ratios,
+    })
 }
 
 /// One set-up in one round.

@@ -299,3 +299,22 @@ fn real_lnd_names_a_missing_program_and_exits_with_code_3() {
         assert!(errors.contains(expected), "{errors}");
     }
 }
+
+#[test]
+fn separate_cores_are_refused_without_taskset_or_with_one_cpu() {
+    let (empty, program) = (tempfile::tempdir().unwrap(), env!("CARGO_BIN_EXE_bench"));
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let allowed = status.split_once("Cpus_allowed_list:").unwrap().1.trim_start();
+    let first_cpu = allowed.split(['-', ',', '\n']).next().unwrap();
+    let (mut without_taskset, mut with_one_cpu) = (Command::new(program), Command::new("taskset"));
+    without_taskset.env("PATH", empty.path());
+    with_one_cpu.args(["--cpu-list", first_cpu, program]);
+    for (mut command, code, expected) in
+        [(without_taskset, 3, "taskset is not on the PATH"), (with_one_cpu, 1, "needs two CPUs")]
+    {
+        let output = command.args(["real-lnd", "--quick", "--separate-cores"]).output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{errors}");
+        assert!(errors.contains(expected), "{errors}");
+    }
+}

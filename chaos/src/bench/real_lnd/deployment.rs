@@ -1,5 +1,6 @@
 //! Three replicas and a proxy for each real front node. Each round starts new ones.
 
+use super::cores::SeparateCores;
 use super::figures::{Figure, Figures};
 use super::network::{NETWORK, Network};
 use crate::bench::BenchOptions;
@@ -9,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use mux_testbed::real::{Lnd, PERMISSIONS};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::sync::Arc;
 
 pub(super) struct Deployment {
     proxies: Vec<ProxyProcess>,
@@ -19,9 +21,17 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    pub(super) async fn start(options: &BenchOptions, network: &Network, round: usize) -> Result<Self> {
+    pub(super) async fn start(
+        options: &BenchOptions,
+        network: &Network,
+        cores: Option<&SeparateCores>,
+        round: usize,
+    ) -> Result<Self> {
         let mut layout = setup::layout(options, &format!("real-lnd/round-{round}"), (REPLICAS, 0))?;
         layout.settings.push(("cluster.network".to_owned(), format!("{NETWORK:?}")));
+        if let Some(cores) = cores {
+            layout.site = Arc::new(cores.clone());
+        }
         let cluster = Cluster::start(layout).await?;
         let clients = setup::application_clients(&cluster).await?;
         let mut deployment = Self { proxies: Vec::new(), clients, cluster };
