@@ -302,7 +302,7 @@ pub mod lightning_server {
             tonic::Response<crate::lndapi::lnrpc::VerifyMessageResponse>,
             tonic::Status,
         >;
-        /// Always empty: the cluster does not send payments.
+        /// Returns a page of the cluster's outgoing payments. An application gets only its own.
         async fn list_payments(
             &self,
             request: tonic::Request<crate::lndapi::lnrpc::ListPaymentsRequest>,
@@ -319,7 +319,7 @@ pub mod lightning_server {
             >
             + std::marker::Send
             + 'static;
-        /// Fails each payment. For clients of LND 0.20 and earlier.
+        /// Handles each request like SendPaymentSync. For clients of LND 0.20 and earlier.
         async fn send_payment(
             &self,
             request: tonic::Request<tonic::Streaming<crate::lndapi::lnrpc::SendRequest>>,
@@ -327,7 +327,7 @@ pub mod lightning_server {
             tonic::Response<Self::SendPaymentStream>,
             tonic::Status,
         >;
-        /// Fails the payment. For clients of LND 0.20 and earlier.
+        /// Pays an invoice from the caller's budget, and returns the final result. For clients of LND 0.20 and earlier.
         async fn send_payment_sync(
             &self,
             request: tonic::Request<crate::lndapi::lnrpc::SendRequest>,
