@@ -130,8 +130,10 @@ impl Revocations {
     /// Without a quorum, this fails with the text that the write itself would fail with.
     async fn catch_up_for_write(&self, key: RevocableKey, limit: Duration) -> anyhow::Result<()> {
         let lease = if self.is_revocable(key) { &self.revocation_lease } else { &self.rotation_lease };
+        // A lease can outlast the quorum. The outcome of a write would then be unknown, whereas a barrier fails cleanly.
+        let has_quorum = self.consensus.status().borrow().quorum;
         // A suspended replica passes no read barrier and no proposal, but its operator can still change the members.
-        if lease.try_use() || self.consensus.suspension().is_some() {
+        if (has_quorum && lease.try_use()) || self.consensus.suspension().is_some() {
             return Ok(());
         }
         lease.obtain(limit).await.map_err(|error| match error.downcast::<ProposeError>() {

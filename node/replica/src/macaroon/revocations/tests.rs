@@ -216,7 +216,7 @@ async fn only_the_writes_of_the_admin_token_wait_on_a_replica_that_is_behind_or_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_counts_from_the_start_of_its_barrier_and_expires_without_a_quorum() {
+async fn a_lease_counts_from_the_start_of_its_barrier_and_expires_if_renewals_fail() {
     for (key, lease) in [(root_key(KEY + 1), REVOCATION_LEASE), (ADMIN_TOKEN, ROTATION_LEASE)] {
         let follower = Follower::after_revocation(50);
         let (replica, started) = (api(Arc::clone(&follower)), Instant::now());
@@ -224,12 +224,21 @@ async fn a_lease_counts_from_the_start_of_its_barrier_and_expires_without_a_quor
         // The first renewal has started, and succeeds later.
         let renewed = started + lease * 2 / 5;
         sleep_until(renewed + Duration::from_millis(10)).await;
-        follower.local.set_weather(SimulatedOutcome::NoQuorum);
+        follower.local.set_weather(SimulatedOutcome::AnswerLost);
         sleep_until(renewed + lease - Duration::from_millis(10)).await;
         assert_eq!(call_with(&replica, SETTLE, key).await, Code::Ok);
         sleep_until(renewed + lease + Duration::from_millis(10)).await;
         assert_eq!(call_with(&replica, SETTLE, key).await, Code::Unavailable);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_is_unavailable_despite_a_valid_lease_once_the_quorum_is_known_to_be_lost() {
+    let follower = Follower::after_revocation(0);
+    let replica = api(Arc::clone(&follower));
+    assert_eq!(call_with(&replica, SETTLE, ADMIN_TOKEN).await, Code::Ok);
+    follower.local.set_weather(SimulatedOutcome::NoQuorum);
+    assert_eq!(call_with(&replica, SETTLE, ADMIN_TOKEN).await, Code::Unavailable);
 }
 
 #[tokio::test(start_paused = true)]
