@@ -130,7 +130,8 @@ impl SledEngine {
         let mut engine = Self { tree, file, identity, batch, held, ahead, watermark, _db: db };
         if found.is_none() {
             engine.store_identity()?;
-        } else if is_ahead {
+        } else if is_ahead || batch > stored {
+            // sled may have dropped a damaged record of the new format, so the format alone does not decide.
             // Even without new changes: the next batch must not depend on one that a killed process left unsynced.
             engine.sync_database()?;
         }

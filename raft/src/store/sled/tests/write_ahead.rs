@@ -108,6 +108,19 @@ fn a_damaged_batch_before_the_last_prevents_opening_even_without_the_watermark()
 }
 
 #[test]
+fn batches_are_loaded_even_if_sled_has_lost_the_change_of_format() {
+    let dir = TempDir::new().unwrap();
+    let (mut engine, _) = reopen(&dir);
+    commit(&mut engine, &[put(1, 10)]);
+    let before = fs::read(dir.path().join("log/db")).unwrap();
+    engine.write_ahead().unwrap();
+    commit(&mut engine, &[put(2, 10)]);
+    drop(engine);
+    change(&dir, "db", |bytes| *bytes = before);
+    assert_eq!(reopen(&dir).1.records.len(), 2);
+}
+
+#[test]
 fn a_missing_or_truncated_write_ahead_file_prevents_opening_only_once_it_is_used() {
     let (_dir, unused) = killed_with(5);
     change(&unused, FILE_NAME, |bytes| bytes.truncate(100));
