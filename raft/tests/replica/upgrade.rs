@@ -12,6 +12,10 @@ fn level(cluster: &Cluster, id: u64) -> u16 {
     cluster.replica(id).state().read(State::feature_level)
 }
 
+fn has_written_ahead(cluster: &Cluster, id: u64) -> bool {
+    std::fs::read(cluster.configs[&id].data_dir.join("log/ahead")).unwrap().iter().any(|byte| *byte != 0)
+}
+
 fn needs_level_2() -> Command {
     Command::SetRetention { keep_finished_ms: Some(3_600_000) }
 }
@@ -35,6 +39,12 @@ async fn a_new_cluster_reaches_the_highest_level_by_itself() {
         })
     })
     .await;
+    let writing = async {
+        while !(1..=3).all(|id| has_written_ahead(&cluster, id)) {
+            cluster.commit(1).await;
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, writing).await.expect("a replica does not use its write-ahead file");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +200,9 @@ async fn a_new_cluster_does_not_wait_for_an_initial_member_that_never_ran() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_starts_at_the_level_of_its_oldest_responding_member() {
-    let cluster = two_of_three(&[(2, 6)]).await;
-    eventually("the level rises", || (1..=2).all(|id| level(&cluster, id) > 1)).await;
-    assert_eq!([level(&cluster, 1), level(&cluster, 2)], [6, 6]);
+    let cluster = two_of_three(&[(2, 12)]).await;
+    eventually("the level rises", || (1..=2).all(|id| cluster.status(id).feature_level > 1)).await;
+    assert_eq!([level(&cluster, 1), level(&cluster, 2)], [12, 12]);
+    cluster.commit(1).await;
+    assert!(!has_written_ahead(&cluster, 1), "version 0.8.0 could not read the Raft log");
 }

@@ -89,9 +89,9 @@ async fn a_replica_notices_that_its_archive_was_overwritten_in_place() {
 async fn a_replica_notices_that_its_raft_log_was_overwritten_in_place() {
     let mut world = TestCluster::start(|options| (options.replicas, options.lnds) = (1, 1)).await;
     let log = world.cluster.replicas[0].dir.join("data/log");
-    let copies = ["db", "synced"].map(|name| (log.join(name), fs::read(log.join(name)).unwrap()));
+    let copies = ["db", "ahead", "synced"].map(|name| (log.join(name), fs::read(log.join(name)).unwrap()));
     world.invoice(50_000).await;
-    // Pause the replica, so that it does not write between the two files.
+    // Pause the replica, so that it does not write between the files.
     world.cluster.replicas[0].process.pause().unwrap();
     copies.iter().for_each(|(file, bytes)| fs::write(file, bytes).unwrap());
     world.cluster.replicas[0].process.resume().unwrap();

@@ -73,9 +73,27 @@ async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxie
     upgrade_proxy(&mut world, BOB).await;
     load.wait_for_more(SOME).await;
     load.stop().await;
+    Box::pin(roll_back_too_late(&mut world, old.join("muxd"))).await;
+    receive_and_pay(&world, &shop.at_replica(&world.cluster, 2), &order, &ordered).await;
     world.pay_settled(PaymentPlan::new("ordered", text(&ordered["payment_request"]), 1)).await;
     world.settle_hold(&preimage, held).await;
     world.check_ledger().await;
+}
+
+/// Kills the third replica, so that its latest entries are probably only in its write-ahead file.
+async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf) {
+    world.step("version 0.8.0 refuses a replica's data at level 13, and this version starts with it again");
+    world.cluster.replicas[2].process.kill().await.unwrap();
+    world.cluster.replicas[2].start_as.binary = Some(old);
+    world.cluster.restart_replica(2).unwrap();
+    let status = world.cluster.replicas[2].process.ended(SOON).await.unwrap();
+    let log = world.log(2);
+    assert!(status.code() == Some(70) && log.contains("unknown store format 2"), "{status}: {log}");
+    // The others would reject the replica if it had lost an entry that it acknowledged.
+    world.cluster.replicas[2].start_as = StartOptions::default();
+    world.cluster.restart_replica(2).unwrap();
+    world.wait_members(2, 3).await;
+    world.cluster.wait_ready(SOON).await.unwrap();
 }
 
 async fn add_shop(world: &TestCluster) -> JsonClient {
