@@ -10,8 +10,8 @@ mod inspect;
 mod sled;
 
 pub use self::sled::SledEngine;
-pub(crate) use engine::OVERWRITE_CHECK;
 pub use engine::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
+pub(crate) use engine::{FORMAT_CHECK, OVERWRITE_CHECK};
 #[cfg(any(test, feature = "faults"))]
 pub use inspect::{InspectedEntry, InspectedMark, InspectedVote, written};
 

@@ -1,4 +1,4 @@
-//! The peer score: a weighted mean of five factors, each from 0 to 100. docs/firewall.md explains them.
+//! The peer score: a weighted mean of five factors, each from 0 to 100. docs/internals-proxy.md explains them.
 
 use crate::Channel;
 use mux_machine::types::BlockHeight;

@@ -18,7 +18,6 @@ use std::io;
 use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -36,7 +35,6 @@ pub(crate) struct LogStore {
     jobs: mpsc::Sender<QueuedJob>,
     /// The commit position that the next job takes to the writer, which is not woken up just for it.
     unsent_commit: Arc<Mutex<Option<LogId>>>,
-    may_write_ahead: Arc<AtomicBool>,
     urgent: PendingMetadataWrites,
     unsynced: UnsyncedAppends,
     id: StoreId,
@@ -78,7 +76,6 @@ impl LogStore {
             memory: Arc::new(RwLock::new(memory)),
             jobs,
             unsent_commit: Arc::default(),
-            may_write_ahead: Arc::default(),
             urgent,
             unsynced: UnsyncedAppends::default(),
             id,
@@ -95,9 +92,10 @@ impl LogStore {
         self.id
     }
 
-    /// Allows a write-ahead file from the next write on. Call this only once a rollback to 0.8.0 is impossible.
-    pub(crate) fn allow_write_ahead(&self) {
-        self.may_write_ahead.store(true, Ordering::Relaxed);
+    /// Switches the store to its write-ahead file, which rules out a rollback to 0.8.0. Returns `false` if the writer's
+    /// queue is full.
+    pub(crate) fn try_write_ahead(&self) -> bool {
+        self.jobs.try_send(QueuedJob { committed: None, job: WriterJob::WriteAhead }).is_ok()
     }
 
     /// Returns the position of the last entry, which may have been purged.
@@ -160,9 +158,8 @@ impl LogStore {
 
     async fn send(&self, job: WriterJob) -> io::Result<()> {
         let committed = self.unsent_commit.lock().take();
-        let may_write_ahead = self.may_write_ahead.load(Ordering::Relaxed);
         self.jobs
-            .send(QueuedJob { committed, may_write_ahead, job })
+            .send(QueuedJob { committed, job })
             .await
             .map_err(|_| io::Error::other("the Raft log writer has stopped"))
     }

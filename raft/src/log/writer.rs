@@ -69,8 +69,6 @@ pub(super) struct QueuedJob {
     /// Must not be written before the jobs that were queued earlier: the disk might still hold replaced entries at those
     /// indexes, which would then appear committed.
     pub(super) committed: Option<LogId>,
-    /// Whether the cluster's feature level allows [`Engine::write_ahead`].
-    pub(super) may_write_ahead: bool,
     pub(super) job: WriterJob,
 }
 
@@ -93,6 +91,7 @@ pub(super) enum WriterJob {
         upto: LogId,
         removed: Vec<RemovedEntry>,
     },
+    WriteAhead,
     Stop {
         done: oneshot::Sender<()>,
     },
@@ -195,7 +194,7 @@ impl LogWriter {
                 WriterJob::Append { done, .. } => done.io_completed(Err(io::Error::other(reason.clone()))),
                 WriterJob::Mark { done, .. } => drop(done.send(Err(io::Error::other(reason.clone())))),
                 WriterJob::Stop { done } => drop(done.send(())),
-                WriterJob::Truncate(_) | WriterJob::Purge { .. } => {}
+                WriterJob::Truncate(_) | WriterJob::Purge { .. } | WriterJob::WriteAhead => {}
             }
         }
     }
@@ -252,9 +251,6 @@ impl LogWriter {
 
     async fn take(&mut self, queued: QueuedJob) -> Result<Option<oneshot::Sender<()>>, EngineError> {
         self.committed = queued.committed.or(self.committed);
-        if let Some(engine) = self.engine.as_mut().filter(|_| queued.may_write_ahead) {
-            engine.write_ahead()?;
-        }
         match queued.job {
             WriterJob::Append { records, done, unsynced } => {
                 self.delete_cut(0).await?;
@@ -299,6 +295,7 @@ impl LogWriter {
                     self.garbage.push_back((upto.index.saturating_add(1), 0));
                 }
             }
+            WriterJob::WriteAhead => self.engine.as_mut().map_or(Ok(()), |engine| engine.write_ahead())?,
             WriterJob::Stop { done } => return Ok(Some(done)),
         }
         Ok(None)

@@ -21,7 +21,7 @@ use crate::network::{
 };
 use crate::snapshot::Raft;
 use crate::snapshot::{SnapshotDirectory, SnapshotError, StateMachineAdapter};
-use crate::store::{EngineError, StoreOwner};
+use crate::store::{EngineError, FORMAT_CHECK, StoreOwner};
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1::archive_transfer_server::ArchiveTransferServer;
 use mux_proto::mux::raft::v1::leader_gateway_server::LeaderGatewayServer;
@@ -281,6 +281,9 @@ async fn open(
 fn log_unusable(dir: &Path, error: &EngineError) -> String {
     let dir = dir.display();
     match error {
+        EngineError::Io { doing: FORMAT_CHECK, reason } => format!(
+            "the Raft log in {dir} was written by a newer version ({reason}): keep the data directory, and start that version again"
+        ),
         EngineError::Io { .. } => {
             format!(
                 "cannot open the Raft log in {dir}: {error}: {CHECK_DISK}; if the file is damaged, {JOIN_ANEW}"

@@ -20,7 +20,8 @@ const SETTLING: Duration = Duration::from_secs(1);
 /// Interval at which the status is rebuilt even if no change was detected.
 const REPUBLISH: Duration = Duration::from_secs(1);
 
-/// The feature level from which the Raft log uses its write-ahead file, which earlier versions cannot read.
+/// The feature level from which the Raft log uses its write-ahead file. Earlier versions then refuse the log, before they
+/// can mistake the archive's new records for damage.
 const WRITE_AHEAD_LEVEL: u16 = 13;
 
 /// Keeps the status and the gauges up to date until `stop` is cancelled. An update wakes many tasks, so the progress of
@@ -32,12 +33,13 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
     let mut silent = core.failover.silent.subscribe();
     let mut published: Option<(Instant, StatusInputs)> = None;
     let (mut poll_at, mut roles_changed_at) = (Instant::now(), Instant::now());
+    let mut writes_ahead = false;
     loop {
         let is_poll = Instant::now() >= poll_at;
         core.local.with_metrics(|metrics| core.confirmed.note(metrics));
         let basis = StatusInputs::of(&core);
-        if basis.roles.feature_level >= WRITE_AHEAD_LEVEL {
-            core.local.log.allow_write_ahead();
+        if !writes_ahead && basis.roles.feature_level >= WRITE_AHEAD_LEVEL {
+            writes_ahead = core.local.log.try_write_ahead();
         }
         if published.as_ref().is_none_or(|(_, before)| before.roles != basis.roles) {
             roles_changed_at = Instant::now();

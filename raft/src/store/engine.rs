@@ -101,6 +101,9 @@ pub struct StoreContents {
 /// The operation of the [`EngineError::Io`] for a file that another program has overwritten.
 pub(crate) const OVERWRITE_CHECK: &str = "checking that the Raft log was not overwritten";
 
+/// The operation of the [`EngineError::Io`] for a store in the format of a later version.
+pub(crate) const FORMAT_CHECK: &str = "checking the store's format";
+
 /// A fatal error of the storage engine.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {

@@ -6,7 +6,9 @@
 mod watermark;
 mod write_ahead;
 
-use super::engine::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
+use super::engine::{
+    Change, Engine, EngineError, FORMAT_CHECK, Mark, OpenEngine, Record, StoreContents, StoreOwner,
+};
 use crate::codec;
 use crate::types::{LogIndex, ReplicaId, differ_in_name_only};
 use rand::TryRngCore as _;
@@ -356,9 +358,7 @@ fn decode_identity(bytes: &[u8]) -> Result<Identity, EngineError> {
         .map_err(|error| EngineError::Damaged(format!("invalid identity record: {error}")))?;
     let (&[format], rest) = content.split_first_chunk::<1>().ok_or_else(damaged)?;
     if ![FORMAT_SLED, FORMAT_WRITE_AHEAD].contains(&format) {
-        return Err(EngineError::Damaged(format!(
-            "unknown store format {format}: the store was created by a newer version"
-        )));
+        return Err(failed(FORMAT_CHECK)(format!("unknown store format {format}")));
     }
     let (cluster_id, rest) = rest.split_first_chunk::<32>().ok_or_else(damaged)?;
     let (replica, rest) = rest.split_first_chunk::<8>().ok_or_else(damaged)?;

@@ -76,6 +76,17 @@ fn a_store_of_another_cluster_or_replica_is_refused() {
 }
 
 #[test]
+fn a_store_of_a_later_format_is_refused_without_being_called_damaged() {
+    let dir = TempDir::new().unwrap();
+    let (mut engine, _) = reopen(&dir);
+    engine.identity.format = 3;
+    engine.store_identity().unwrap();
+    drop(engine);
+    let error = SledEngine::open(&dir.path().join("log"), IDENTITY).unwrap_err();
+    assert!(matches!(error, EngineError::Io { doing: FORMAT_CHECK, .. }), "{error}");
+}
+
+#[test]
 fn an_unfinished_snapshot_of_sled_does_not_prevent_opening() {
     let dir = TempDir::new().unwrap();
     {

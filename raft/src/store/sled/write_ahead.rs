@@ -1,7 +1,7 @@
 //! Makes small batches durable before sled has them.
 //!
 //! For each sync, sled wakes its seven I/O threads twice, and the caller waits for the disk three times. This file needs
-//! one write and one sync on the caller's thread. It never grows, so a sync writes no metadata.
+//! one write and one sync on the caller's thread. It never grows, so a sync does not wait for the file system's journal.
 //!
 //! The file has [`SLOTS`] disk blocks. Each holds one batch: `postcard(number, changes) | zeros | CRC-32C`. A torn write
 //! therefore damages no other batch, and the contents of an entry cannot be mistaken for a batch.

@@ -80,20 +80,28 @@ async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxie
     world.check_ledger().await;
 }
 
-/// Kills the third replica, so that its latest entries are probably only in its write-ahead file.
+/// If version 0.8.0 got past the Raft log, it would miss the entries in the write-ahead file, and mark the archive as
+/// damaged for good.
 async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf) {
     world.step("version 0.8.0 refuses a replica's data at level 13, and this version starts with it again");
-    world.cluster.replicas[2].process.kill().await.unwrap();
-    world.cluster.replicas[2].start_as.binary = Some(old);
-    world.cluster.restart_replica(2).unwrap();
-    let status = world.cluster.replicas[2].process.ended(SOON).await.unwrap();
-    let log = world.log(2);
-    assert!(status.code() == Some(70) && log.contains("unknown store format 2"), "{status}: {log}");
-    // The others would reject the replica if it had lost an entry that it acknowledged.
-    world.cluster.replicas[2].start_as = StartOptions::default();
-    world.cluster.restart_replica(2).unwrap();
-    world.wait_members(2, 3).await;
-    world.cluster.wait_ready(SOON).await.unwrap();
+    for is_killed in [true, false] {
+        if is_killed {
+            world.cluster.replicas[2].process.kill().await.unwrap();
+        } else {
+            assert!(world.cluster.replicas[2].process.terminate(SOON).await.unwrap().success());
+        }
+        let logged = world.log(2).len();
+        world.cluster.replicas[2].start_as.binary = Some(old.clone());
+        world.cluster.restart_replica(2).unwrap();
+        let status = world.cluster.replicas[2].process.ended(SOON).await.unwrap();
+        let log = world.log(2).split_off(logged);
+        assert_eq!((status.code(), log.contains("unknown store format 2")), (Some(70), true), "{log}");
+        // The others would reject the replica if it had lost an entry that it acknowledged.
+        world.cluster.replicas[2].start_as = StartOptions::default();
+        world.cluster.restart_replica(2).unwrap();
+        world.wait_members(2, 3).await;
+        world.cluster.wait_ready(SOON).await.unwrap();
+    }
 }
 
 async fn add_shop(world: &TestCluster) -> JsonClient {
