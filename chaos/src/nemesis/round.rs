@@ -49,6 +49,9 @@ const FORWARD_EVERY: usize = 7;
 /// Number of event subscribers. The first one passes accepted HTLC sets to the merchant application.
 const WATCHERS: u64 = 3;
 
+/// How long after the end of a round's faults its first payments may still be pending.
+const AFTER_ROUND: Duration = Duration::from_secs(120);
+
 /// State shared by all rounds.
 pub(super) struct RunContext {
     pub(super) roster: ReplicaList,
@@ -76,6 +79,13 @@ impl RoundPlan {
     }
 }
 
+/// Returns the payers' limits for a round of this duration. An HTLC that goes on chain can stay pending for the whole
+/// round, because the blocks up to its expiry are mined only afterwards.
+fn patience(round: Duration) -> RetryPolicy {
+    let usual = RetryPolicy::default();
+    RetryPolicy { give_up_after: usual.give_up_after.max(round.saturating_add(AFTER_ROUND)), ..usual }
+}
+
 /// Runs one round. `watched` holds each subscriber's last event from the previous rounds.
 pub(super) async fn run(
     engine: &mut FaultEngine,
@@ -101,7 +111,7 @@ pub(super) async fn run(
     };
     let seed = |who| plan.seed(world, who);
     let load =
-        LoadGenerator::new(&engine.cluster, world.ledger.clone(), RetryPolicy::default(), seed(1)).await?;
+        LoadGenerator::new(&engine.cluster, world.ledger.clone(), patience(plan.duration), seed(1)).await?;
     let load = load.remembering(PEOPLE);
     let (watchers, application) = watch_events(&clients, watched, seed(2));
     let mut work = JoinSet::new();
@@ -120,7 +130,8 @@ pub(super) async fn run(
     for (lnd, who) in engine.cluster.lnds.iter().zip(200..).filter(|_| plan.auto_settle) {
         let own = probe::SettlementTimes::default();
         settle_times.push(own.clone());
-        work.spawn(probe::run(clients.clone(), load.payer().clone(), lnd.node, own, seed(who)));
+        let payer = (load.payer().clone(), patience(plan.duration));
+        work.spawn(probe::run(clients.clone(), payer, lnd.node, own, seed(who)));
     }
 
     let so_far = engine.happened.len();
@@ -184,5 +195,16 @@ async fn pay(clients: ClientContext, load: LoadGenerator, next: Arc<AtomicUsize>
         // Invoice creation can fail while the cluster has no quorum. That does not count as a payment.
         let _ = load.run(job).await;
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_payers_of_a_long_round_wait_until_its_on_chain_htlcs_can_expire() {
+        let seconds = |round| patience(Duration::from_secs(round)).give_up_after.as_secs();
+        assert_eq!([30, 60, 150].map(seconds), [180, 180, 270]);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) type SettlementTimes = Arc<Mutex<Vec<u64>>>;
 
 pub(crate) async fn run(
     clients: ClientContext,
-    payer: Payer,
+    (payer, patience): (Payer, RetryPolicy),
     front: NodePubkey,
     settle_times: SettlementTimes,
     seed: u64,
@@ -54,7 +54,7 @@ pub(crate) async fn run(
         backoff: ATTEMPT_EVERY,
         backoff_max: ATTEMPT_EVERY,
         attempts_per_part: u32::MAX,
-        ..RetryPolicy::default()
+        ..patience
     };
     let payer = payer.forgiving().with_patience(quick);
     while !clients.is_over()
