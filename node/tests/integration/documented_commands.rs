@@ -18,7 +18,8 @@ const LINES_MIN: usize = 35;
 const MENTIONS_MIN: usize = 60;
 
 /// Pages on which a bare flag such as `--seeds N` belongs to the demo, the benchmark or the tests.
-const OF_OTHER_PROGRAMS: [&str; 4] = ["README.md", "benchmarks.md", "CONTRIBUTING.md", "testing.md"];
+const OF_OTHER_PROGRAMS: [&str; 5] =
+    ["README.md", "benchmarks.md", "internals-benchmarks.md", "CONTRIBUTING.md", "testing.md"];
 
 /// Reads every page of the manual.
 fn pages() -> BTreeMap<PathBuf, String> {

@@ -107,7 +107,7 @@ fn each_months_totals_are_read_from_disk_after_a_restart() {
 }
 
 #[test]
-#[ignore = "a measurement, which docs/benchmarks.md describes"]
+#[ignore = "a measurement, which docs/internals-benchmarks.md describes"]
 fn a_months_statement_among_a_million_rows_takes_at_most_two_seconds() {
     let payments_per_month = 1_000_000_u64.div_ceil(12 * PARTS);
     let slowest = slowest_statement(payments_per_month);
