@@ -3,9 +3,9 @@ use super::staging::StagingDirectory;
 use crate::archive::{Archive, DiskArchives, OpenArchive};
 use crate::codec::marks;
 use crate::latch::FatalErrorLatch;
-use crate::machine::State;
 use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::model::InvoiceState;
+use crate::machine::{State, level};
 use crate::raft_types::{LogId, SnapshotMeta, StoredMembership, log_id, vote};
 use crate::replica::directory::DataDirectory;
 use crate::snapshot::{SnapshotDirectory, SnapshotFile};
@@ -233,7 +233,8 @@ fn write_members(
         let (file, _) =
             SnapshotFile::write(&snapshots.unfinished_path(), cluster_id, &meta, state).map_err(failed)?;
         snapshots.keep(&file, &meta).map_err(failed)?;
-        write_log(engines, &directory, StoreOwner { cluster_id, replica: member.replica }, last)?;
+        let owner = StoreOwner { cluster_id, replica: member.replica };
+        write_log(engines, &directory, owner, last, state.feature_level())?;
     }
     Ok(())
 }
@@ -243,6 +244,7 @@ fn write_log(
     directory: &DataDirectory,
     owner: StoreOwner,
     last: LogId,
+    feature_level: u16,
 ) -> Result<(), RestoreError> {
     let (mut engine, _) = engines.open(&directory.log(), owner).map_err(failed)?;
     let mark = marks::encode_log_id(Some(last));
@@ -253,7 +255,12 @@ fn write_log(
         Change::Mark(Mark::Purged, mark.clone()),
         Change::Mark(Mark::Committed, mark),
     ];
-    engine.write(&changes).and_then(|()| engine.sync()).map_err(failed)
+    engine.write(&changes).and_then(|()| engine.sync()).map_err(failed)?;
+    // Version 0.8.0 must stop at the Raft log, or it would mistake the ledger's pages in the archive for damage.
+    if feature_level >= level::LEDGER {
+        engine.write_ahead().map_err(failed)?;
+    }
+    Ok(())
 }
 
 /// Copies a file or a directory, and syncs the copy.

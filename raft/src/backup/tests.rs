@@ -6,6 +6,7 @@ use crate::local::LocalConsensus;
 use crate::machine::archive::{ArchiveTip, NewRecord};
 use crate::machine::command::CancelScope;
 use crate::machine::{Command, State};
+use crate::store::{OpenEngine as _, SledEngine, StoreOwner};
 use crate::testing::{add_invoice, hash};
 use std::path::Path;
 use std::sync::Arc;
@@ -72,6 +73,29 @@ fn a_backup_of_an_empty_cluster_is_valid_and_has_no_records() {
     let dir = tempfile::tempdir().unwrap();
     let summary = inspect(&write(dir.path(), &bytes_of(&LocalConsensus::new(1, TIME)))).unwrap();
     assert_eq!(summary.records, 0);
+}
+
+#[test]
+fn a_restored_raft_log_has_the_write_ahead_format_from_level_13_on() {
+    for level in [12, 13] {
+        let (dir, log) = (tempfile::tempdir().unwrap(), LocalConsensus::new(1, TIME));
+        log.commit(Command::raise_feature_level_to(level), None);
+        let plan = RestorePlan {
+            backup: write(dir.path(), &bytes_of(&log)),
+            data_dir: dir.path().join("data"),
+            cluster_id: [8; 32],
+            replica: 1,
+            address: "replica-1:1".into(),
+            void_open: false,
+        };
+        restore_new_cluster(&plan).unwrap();
+        let (store, owner) = (plan.data_dir.join("log"), StoreOwner { cluster_id: [8; 32], replica: 1 });
+        assert_eq!(SledEngine::opener().open(&store, owner).unwrap().1.marks.len(), 3);
+        // Only a store in the write-ahead format needs this file.
+        std::fs::remove_file(store.join("ahead")).unwrap();
+        let is_refused = SledEngine::opener().open(&store, owner).is_err();
+        assert_eq!(is_refused, level == 13, "level {level}");
+    }
 }
 
 #[test]
