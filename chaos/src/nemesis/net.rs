@@ -111,7 +111,7 @@ impl TestNetwork {
         }
     }
 
-    /// Applies a fault to the given directions until it is [lifted](Net::lift).
+    /// Applies a fault to the given directions until it is [lifted](Self::lift).
     pub(crate) fn impose(
         &self,
         fault: u64,
