@@ -1,5 +1,6 @@
 use super::core::{LocalReplica, ReplicaCore};
 use crate::consensus::{Member, RaftStatus};
+use crate::machine::level;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, Vote};
 use crate::types::{LogIndex, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -20,10 +21,6 @@ const SETTLING: Duration = Duration::from_secs(1);
 /// Interval at which the status is rebuilt even if no change was detected.
 const REPUBLISH: Duration = Duration::from_secs(1);
 
-/// The feature level from which the Raft log uses its write-ahead file. Earlier versions then refuse the log, before they
-/// can mistake the archive's new records for damage.
-const WRITE_AHEAD_LEVEL: u16 = 13;
-
 /// Keeps the status and the gauges up to date until `stop` is cancelled. An update wakes many tasks, so the progress of
 /// the log is published only every [`REFRESH`]. Other changes are published when they are noticed.
 pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken) {
@@ -38,7 +35,8 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
         let is_poll = Instant::now() >= poll_at;
         core.local.with_metrics(|metrics| core.confirmed.note(metrics));
         let basis = StatusInputs::of(&core);
-        if !writes_ahead && basis.roles.feature_level >= WRITE_AHEAD_LEVEL {
+        // Earlier versions refuse a log that writes ahead, before they can mistake the ledger's pages in the archive for damage.
+        if !writes_ahead && basis.roles.feature_level >= level::LEDGER {
             writes_ahead = core.local.log.try_write_ahead();
         }
         if published.as_ref().is_none_or(|(_, before)| before.roles != basis.roles) {
