@@ -125,6 +125,7 @@ impl Network {
     /// Starts a payer with a zero-conf channel to an LND front node that has a proxy.
     pub async fn with_zero_conf_channel(backend: Backend) -> Self {
         let mut network = Box::pin(Self::open_zero_conf_channel(backend, &[])).await;
+        network.wait_channels().await;
         network.add_front_nodes(true).await;
         network
     }
