@@ -125,8 +125,12 @@ impl Cln {
     }
 
     pub async fn follow(&self, chain: &Chain) {
-        let height = chain.height().await.unwrap();
-        self.wait_info(|info| info["blockheight"] == height).await;
+        let (tip, mut reached) = (chain.height().await.unwrap(), 0);
+        // A busy machine scans about one block per second, so the timeout applies to each step.
+        while reached < tip {
+            let info = self.wait_info(|info| info["blockheight"].as_u64() > Some(reached)).await;
+            reached = info["blockheight"].as_u64().unwrap();
+        }
     }
 
     async fn wait_info(&self, fits: impl Fn(&Value) -> bool) -> Value {

@@ -271,6 +271,7 @@ async fn a_payer_gains_nothing_by_closing_its_channel_around_a_restart_of_cln(ba
     net.carol.restart().await;
     // While the expiry is far away, CLN offers a fee that btcd does not relay.
     net.network.mine_to(expiry - 12).await;
+    net.carol.follow(&net.network.chain).await;
     let is_settled = || async {
         if net.network.chain.has_transactions().await {
             net.network.mine(1).await;
