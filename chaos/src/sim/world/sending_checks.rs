@@ -5,7 +5,7 @@ use super::environment::{Driver, Environment};
 use super::{CHECK_INTERVAL, World, lnd_faults, sending_faults};
 use crate::check::sending::{Payout, SendHistory};
 use crate::sim::{coverage::Condition, sending::SendingWorkload};
-use mux_raft::machine::sending::{FailureReason, Outcome, OutgoingPayment};
+use mux_raft::machine::sending::{Attempt, FailureReason, Outcome, OutgoingPayment};
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +16,9 @@ const END_WITHIN: Duration = Duration::from_secs(300);
 
 /// The time after which the operator restarts a node whose open payments have no HTLC, as the alarm advises.
 const RESTART_AFTER: Duration = Duration::from_secs(5);
+
+/// The explanation of an attempt that waited for a slow node, and must have made no request.
+const UNSENT: &str = "the front node did not answer in time";
 
 impl World {
     pub(super) fn check_sending(&mut self) {
@@ -135,7 +138,10 @@ fn find_repeats(payments: &[OutgoingPayment], requests: usize) -> Vec<String> {
     let mut calls = BTreeSet::new();
     let repeated = payments.iter().filter(|payment| !calls.insert(payment.id));
     let repeated = repeated.map(|payment| format!("one send call for {} started two payments", payment.hash));
-    let attempts: usize = payments.iter().map(|payment| payment.attempts.len()).sum();
+    let is_unsent =
+        |attempt: &&Attempt| attempt.failure.as_ref().is_some_and(|failure| failure.detail == UNSENT);
+    let attempts =
+        payments.iter().flat_map(|payment| &payment.attempts).filter(|one| !is_unsent(one)).count();
     let excess = (requests > attempts)
         .then(|| format!("the replicas sent {requests} requests for {attempts} attempts"));
     repeated.chain(excess).collect()

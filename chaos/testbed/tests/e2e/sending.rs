@@ -5,6 +5,7 @@ mod books;
 mod clocks;
 mod restores;
 mod shares;
+mod slow_nodes;
 
 use crate::restore::{kill_all, restore};
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};

@@ -86,11 +86,23 @@ impl Sender {
             if permit.is_none() && matches!(outcome, Outcome::Failed(_)) {
                 return;
             }
-            let next = Box::pin(self.plan_next(&hash, request.tag, &outcome)).await;
-            self.end_attempt(&hash, request.tag, (outcome, sent_msat.get().copied()), next).await;
-            let Some(next) = next.filter(|next| self.open_payment(&hash, next.tag).is_some()) else { return };
+            let ended = (outcome, sent_msat.get().copied());
+            let Some(next) = self.advance(&hash, request.tag, ended).await else { return };
             request = next;
         }
+    }
+
+    /// Ends an attempt, and returns the next one if this process has committed it.
+    pub(super) async fn advance(
+        &self,
+        hash: &PaymentHash,
+        tag: AttemptTag,
+        (outcome, sent_msat): (Outcome, Option<Msat>),
+    ) -> Option<AttemptRequest> {
+        let closed = self.watches.lock().track(*hash, tag);
+        let next = closed.run_until_cancelled(Box::pin(self.plan_next(hash, tag, &outcome))).await?;
+        self.end_attempt(hash, tag, (outcome, sent_msat), next).await;
+        next.filter(|next| self.open_payment(hash, next.tag).is_some())
     }
 
     /// Returns a payment if its open attempt has this tag.
@@ -109,15 +121,17 @@ impl Sender {
     ) -> Option<AttemptRequest> {
         let Outcome::Failed(failure) = outcome else { return None };
         let mut payment = self.open_payment(hash, tag)?;
-        let left_ms = payment.retry_until_ms.checked_sub(self.read(State::time_ms))?;
+        let (left_ms, started) =
+            (payment.retry_until_ms.checked_sub(self.read(State::time_ms))?, Instant::now());
         let destination = Destination::of(&payment.order.payment_request.parse().ok()?, payment.amount_msat);
         let is_path_failure = failure.reason == FailureReason::Error && !destination.paths.is_empty();
         if !is_path_failure && !core::is_retryable(&payment, failure.reason) {
             return None;
         }
         payment.attempts.last_mut()?.failure = Some(failure.clone());
-        let survey = self.survey(hash, &destination, &payment.attempts).await;
-        let node = destination.paths.choose(&survey.candidates, &payment.attempts)?;
+        let left = Duration::from_millis(left_ms);
+        let node = self.next_node(hash, &destination, &payment.attempts, left).await?;
+        let left_ms = u64::try_from(left.saturating_sub(started.elapsed()).as_millis()).ok()?;
         Some(core::plan(node, self.new_tag(), self.now_ms(), left_ms))
     }
 

@@ -12,6 +12,9 @@ use std::time::Duration;
 
 pub(super) const UNREACHABLE: &str = "the front node is unreachable";
 
+/// The explanation of a first attempt that was never sent. Later attempts recognize it by its text.
+pub(super) const TOO_SLOW: &str = "the front node did not answer in time";
+
 /// How long LND accepts a request's macaroon. LND's clock may be ahead of the replica's by almost this much.
 pub(super) const VALID_MS: u64 = 10_000;
 
@@ -138,6 +141,20 @@ pub(super) struct Candidate {
     pub(super) has_payment: bool,
 }
 
+impl Candidate {
+    /// A node that has not answered yet.
+    pub(super) const fn unknown(node: NodePubkey) -> Self {
+        Self {
+            node,
+            is_confirmed: false,
+            sendable_msat: 0,
+            has_balance: false,
+            fee_msat: None,
+            has_payment: false,
+        }
+    }
+}
+
 /// Returns whether another attempt may follow this failure of a payment's open attempt.
 pub(super) fn is_retryable(payment: &OutgoingPayment, reason: FailureReason) -> bool {
     match reason {
@@ -163,8 +180,9 @@ pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<Nod
     if let Some(paying) = candidates.iter().find(|candidate| candidate.has_payment) {
         return Some(paying.node);
     }
-    let has_waited =
-        |attempt: &Attempt| attempt.failure.as_ref().is_some_and(|failure| failure.detail == WAITED);
+    let has_waited = |attempt: &Attempt| {
+        attempt.failure.as_ref().is_some_and(|failure| failure.detail == WAITED || failure.detail == TOO_SLOW)
+    };
     let at = |node| failed.iter().filter(move |attempt| attempt.request.node == node && !has_waited(attempt));
     let was_interrupted = |attempt: &Attempt| {
         attempt.failure.as_ref().is_some_and(|Failure { reason, detail }| match reason {

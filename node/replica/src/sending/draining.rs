@@ -6,6 +6,7 @@
 use super::Sender;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -13,29 +14,38 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 pub(super) struct SendPermit(#[expect(dead_code, reason = "it is only dropped")] TaskTrackerToken);
 
 #[derive(Default)]
-pub(super) struct SendPermits(TaskTracker);
+pub(super) struct SendPermits {
+    tracker: TaskTracker,
+    closed: CancellationToken,
+}
 
 impl SendPermits {
     /// Returns `None` once the replica is shutting down.
     pub(super) fn take(&self) -> Option<SendPermit> {
-        Some(self.force()).filter(|_| !self.0.is_closed())
+        Some(self.force()).filter(|_| !self.tracker.is_closed())
     }
 
     /// Returns a permit for work that no other replica can do.
     pub(super) fn force(&self) -> SendPermit {
-        SendPermit(self.0.token())
+        SendPermit(self.tracker.token())
+    }
+
+    /// Waits until the replica is shutting down.
+    pub(super) async fn closed(&self) {
+        self.closed.cancelled().await;
     }
 }
 
 impl Sender {
     /// Starts no more payments.
     pub fn begin_drain(&self) {
-        self.permits.0.close();
+        self.permits.tracker.close();
+        self.permits.closed.cancel();
     }
 
     /// Waits for this process's requests, after [`Self::begin_drain`]. Returns how many are left at the deadline.
     pub async fn drain(&self, deadline: Instant) -> usize {
-        let permits = &self.permits.0;
+        let permits = &self.permits.tracker;
         // A task can release one permit just before it takes the next.
         while !permits.is_empty() && timeout_at(deadline, permits.wait()).await.is_ok() {
             sleep(Duration::from_millis(10)).await;

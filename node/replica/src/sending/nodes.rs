@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -140,14 +141,20 @@ impl PayingNodes {
             .unwrap_or_default()
     }
 
-    /// Reads the record of a hash from several nodes at once. Waits for `short` if a node has answered, else for `long`.
+    /// Reads the record of a hash from several nodes at once. Waits for `short` if one of `awaited` has answered or all
+    /// of them have failed, else for `long`.
     pub(super) async fn records(
         &self,
         nodes: Vec<NodePubkey>,
+        awaited: &[NodePubkey],
         hash: &PaymentHash,
         (short, long): (Duration, Duration),
     ) -> Vec<(NodePubkey, NodeRecord)> {
         let answered = &CancellationToken::new();
+        let pending = &AtomicUsize::new(nodes.iter().filter(|node| awaited.contains(node)).count());
+        if pending.load(Ordering::Relaxed) == 0 {
+            answered.cancel();
+        }
         let read = |node| async move {
             let track = async { self.client(&node).await?.track(hash).await.map_err(PayingNodeError::from) };
             let waited = timeout(long, join(sleep(short), answered.cancelled()));
@@ -156,7 +163,7 @@ impl PayingNodes {
                 record = track => record,
                 _ = waited => Err(PayingNodeError::Silent),
             };
-            if record.is_ok() {
+            if awaited.contains(&node) && (record.is_ok() || pending.fetch_sub(1, Ordering::Relaxed) == 1) {
                 answered.cancel();
             }
             self.note_error(node, record.as_ref().err());

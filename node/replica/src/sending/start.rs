@@ -2,6 +2,9 @@
 //!
 //! After a call has ended with an error, its application may track the hash, get NOT_FOUND and refund its user. The
 //! first request is therefore sent only if the call is still open when the payment is committed.
+//!
+//! The commit cannot wait for a slow node. Its payment is committed with a first attempt that is never sent, and that
+//! ends when a node has answered.
 
 use super::core;
 use super::draining::SendPermit;
@@ -33,6 +36,9 @@ pub const START_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long a call waits for its turn to ask the front nodes. It leaves time for their answers and the commit.
 const PACE_MAX: Duration = Duration::from_secs(1);
+
+/// The part of [`START_WITHIN`] that the front nodes' answers leave for the commit.
+const COMMIT_RESERVE: Duration = Duration::from_secs(1);
 
 /// How long after its deadline a payment's commit is still expected.
 const LATE_COMMIT_WAIT: Duration = Duration::from_secs(3);
@@ -114,9 +120,9 @@ impl Sender {
         if let Some(why) = self.wait_for_turn(&order, scope, deadline).await? {
             return Ok(Started::Declined(why));
         }
-        let (view, NodeSurvey { mut records, candidates }) = tokio::join!(
+        let (view, NodeSurvey { mut records, candidates, slow }) = tokio::join!(
             self.current_view(scope, hash, deadline),
-            self.survey(&hash, &order.destination, &[])
+            self.first_survey(&hash, &order.destination, deadline - COMMIT_RESERVE)
         );
         let mut view = view?;
         // Hiding a payment from the caller must never allow an attempt.
@@ -135,7 +141,9 @@ impl Sender {
             return Err(not_reconciled());
         }
         let id = self.new_tag();
-        let node = order.destination.paths.choose(&candidates, &[]);
+        let ready = order.destination.paths.choose(&candidates, &[]);
+        let (node, is_ready) =
+            (ready.or_else(|| order.destination.paths.choose(&slow, &[])), ready.is_some());
         let attempt = match (order.refusal.or_else(|| is_taken.then_some(TAKEN)), node) {
             (Some(why), _) => Err(failure(FailureReason::Refused, why)),
             (None, Some(node)) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
@@ -153,7 +161,8 @@ impl Sender {
         let command = SendingCommand::Start { payment, follows, attempt };
         // The task outlives a cancelled call, so that it can fail a payment that was committed anyway.
         let (reply, replied) = oneshot::channel();
-        let task = Arc::clone(self).commit_and_send(command, (scope, hash, id), deadline, reply, permit);
+        let task =
+            Arc::clone(self).commit_and_send((command, is_ready), (scope, hash, id), deadline, reply, permit);
         task::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
         replied.await.unwrap_or_else(|_| Err(SendError::Unknown("this replica is shutting down".into())))
     }
@@ -221,9 +230,10 @@ impl Sender {
         self.view(scope, hash).await
     }
 
+    /// `is_ready` says that the first attempt's node has reported its record of the hash.
     async fn commit_and_send(
         self: Arc<Self>,
-        command: SendingCommand,
+        (command, is_ready): (SendingCommand, bool),
         (scope, hash, id): (Scope, PaymentHash, AttemptTag),
         deadline: Instant,
         reply: oneshot::Sender<Result<Started, SendError>>,
@@ -240,7 +250,12 @@ impl Sender {
         };
         let is_unknown = matches!(started, Err(SendError::Unknown(_)));
         let is_open = reply.send(started).is_ok();
-        if let Some(request) = request.filter(|_| is_open && is_in_time) {
+        if let Some(mut request) = request.filter(|_| is_open && is_in_time) {
+            if !is_ready {
+                let unsent = (Outcome::Failed(failure(FailureReason::Timeout, core::TOO_SLOW)), None);
+                let Some(next) = self.advance(&hash, id, unsent).await else { return };
+                request = next;
+            }
             return self.drive(hash, request, Some(permit)).await;
         }
         // Only this process knows that a late payment was never sent. Any other must wait for the fence.
@@ -312,7 +327,7 @@ mod tests {
         let sender = Sender::new(Arc::clone(&log) as _, Default::default(), Default::default());
         let ((reply, replied), permit) = (oneshot::channel(), sender.permits.take().unwrap());
         let call = Arc::clone(&sender).commit_and_send(
-            budget,
+            (budget, true),
             (Scope::Cluster, hash, id),
             Instant::now() + START_WITHIN,
             reply,

@@ -1,7 +1,7 @@
 //! Asks the paying nodes what is needed to choose one: their record of the hash, their health and their fee.
 
 use super::core::Candidate;
-use super::nodes::{NodeRecord, NodeState, PayingNodes};
+use super::nodes::{NodeRecord, NodeState, PayingNodeError, PayingNodes};
 use super::quotes::Destination;
 use super::{Quota, Sender};
 use futures::StreamExt as _;
@@ -18,8 +18,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// How long a probe waits for the other nodes once one has answered.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a probe waits for the first answer. It leaves time for the commit.
+/// How long a probe waits for the first answer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long a committed payment waits for a slow node, unless its own timeout is shorter.
+const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a survey is repeated while only a silent node could take the attempt, as right after a proxy's reload.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -39,6 +42,8 @@ pub(super) struct NodeSurvey {
     pub(super) records: Vec<(NodePubkey, NodeRecord)>,
     /// The nodes that may get an attempt.
     pub(super) candidates: Vec<Candidate>,
+    /// The enabled nodes that are connected, but have not answered in time.
+    pub(super) slow: Vec<Candidate>,
 }
 
 impl Sender {
@@ -50,22 +55,55 @@ impl Sender {
         if !shared.is_empty() {
             quota.pace_lookup().await;
         }
-        nodes.records(shared, hash, (STRAGGLER_TIMEOUT, PROBE_TIMEOUT)).await
+        nodes.records(shared.clone(), &shared, hash, (STRAGGLER_TIMEOUT, PROBE_TIMEOUT)).await
     }
 
-    pub(super) async fn survey(
+    /// Surveys the nodes for a new payment. Ends by `until`, except that every node gets [`STRAGGLER_TIMEOUT`].
+    pub(super) async fn first_survey(
+        &self,
+        hash: &PaymentHash,
+        destination: &Destination,
+        until: Instant,
+    ) -> NodeSurvey {
+        let within = until.saturating_duration_since(Instant::now());
+        self.survey(hash, destination, &[], (within, FIRST_CHAIN_TIMEOUT)).await
+    }
+
+    /// Chooses the node for the attempt after `failed`. While only a slow node could take it, waits for up to `left`.
+    pub(super) async fn next_node(
         &self,
         hash: &PaymentHash,
         destination: &Destination,
         failed: &[Attempt],
+        left: Duration,
+    ) -> Option<NodePubkey> {
+        let within = left.min(SLOW_NODE_TIMEOUT);
+        let survey = tokio::select! {
+            biased;
+            survey = self.survey(hash, destination, failed, (within, within)) => survey,
+            // If the process ended first, a payment whose request was never sent would stay in flight until its fence.
+            _ = join(self.permits.closed(), sleep(PROBE_TIMEOUT)) => return None,
+        };
+        destination.paths.choose(&survey.candidates, failed)
+    }
+
+    /// Waits `within` for the first node that could take the attempt, and `for_chain` for the first chain backend.
+    async fn survey(
+        &self,
+        hash: &PaymentHash,
+        destination: &Destination,
+        failed: &[Attempt],
+        (within, for_chain): (Duration, Duration),
     ) -> NodeSurvey {
         let (Some(nodes), started) = (self.nodes(), Instant::now()) else { return NodeSurvey::default() };
+        let within = within.max(STRAGGLER_TIMEOUT);
         loop {
-            let left = PROBE_TIMEOUT.saturating_sub(started.elapsed());
-            let survey = Box::pin(self.survey_once(nodes, hash, destination, left)).await;
+            let left = within.saturating_sub(started.elapsed());
+            let waits = (left, for_chain.min(left));
+            let survey = Box::pin(self.survey_once(nodes, hash, (destination, failed), waits)).await;
             let may_improve = destination.paths.choose(&survey.candidates, failed).is_none()
                 && survey.records.iter().any(|(_, record)| record.is_err());
-            if !may_improve || started.elapsed() >= RECONNECT_TIMEOUT {
+            if !may_improve || started.elapsed() + RECONNECT_PAUSE >= RECONNECT_TIMEOUT.min(within) {
                 return survey;
             }
             sleep(RECONNECT_PAUSE).await;
@@ -76,11 +114,14 @@ impl Sender {
         &self,
         nodes: &PayingNodes,
         hash: &PaymentHash,
-        destination: &Destination,
-        within: Duration,
+        (destination, failed): (&Destination, &[Attempt]),
+        (within, for_chain): (Duration, Duration),
     ) -> NodeSurvey {
         let states = nodes.states(self.consensus.state());
         let usable: Vec<_> = states.iter().filter(|one| one.is_enabled && one.is_connected).collect();
+        let may_take =
+            |node: &NodePubkey| destination.paths.choose(&[Candidate::unknown(*node)], failed).is_some();
+        let awaited: Vec<_> = usable.iter().map(|one| one.node).filter(may_take).collect();
         let healthy: Vec<_> = usable.iter().copied().filter(|one| !one.is_stalled).collect();
         let is_direct = |one: &NodeState| one.can_pay_directly(destination);
         // A node that seems stalled gets a chance only if there is no other. With one healthy node, there is no choice.
@@ -100,8 +141,8 @@ impl Sender {
             !states.iter().any(|one| one.node == *node && one.is_exclusive && !one.is_enabled)
         });
         let (records, confirmed) = join(
-            nodes.records(asked, hash, (STRAGGLER_TIMEOUT, within)),
-            confirmations(checked.iter().map(|one| check(one.node)).collect(), within),
+            nodes.records(asked, &awaited, hash, (STRAGGLER_TIMEOUT, within)),
+            confirmations(checked.iter().map(|one| check(one.node)).collect(), for_chain),
         )
         .await;
         let (confirmed, quotes): (Vec<_>, Vec<_>) = confirmed.into_iter().unzip();
@@ -109,32 +150,40 @@ impl Sender {
 
         // The balances are read last, because concurrent payments may have started meanwhile.
         let states = nodes.states(self.consensus.state());
-        let candidate = |(node, record): &(NodePubkey, NodeRecord)| {
-            let (record, state) =
-                (record.as_ref().ok()?.as_ref(), states.iter().find(|one| one.node == *node)?);
+        let (mut candidates, mut slow) = (Vec::new(), Vec::new());
+        for (node, record) in &records {
+            let Some(state) = states.iter().find(|one| one.node == *node) else { continue };
+            let payment = record.as_ref().ok().and_then(Option::as_ref);
             let candidate = Candidate {
                 node: *node,
-                has_payment: record.is_some_and(|(payment, _)| payment.status() != PaymentStatus::Failed),
+                has_payment: payment.is_some_and(|(payment, _)| payment.status() != PaymentStatus::Failed),
                 is_confirmed: confirmed.contains(node),
                 has_balance: state.sendable_msat >= destination.amount_msat,
                 fee_msat: if is_direct(state) { Some(0) } else { nodes.quotes.fee_msat(*node, destination) },
                 sendable_msat: state.sendable_msat,
             };
             let is_healthy = candidate.is_confirmed || !state.is_stalled;
-            (candidate.has_payment || (state.is_enabled && is_healthy)).then_some(candidate)
-        };
-        NodeSurvey { candidates: records.iter().filter_map(candidate).collect(), records }
+            match record {
+                Ok(_) if candidate.has_payment || (state.is_enabled && is_healthy) => {
+                    candidates.push(candidate);
+                }
+                // A slow node also seems stalled, so its health does not count until it answers.
+                Err(PayingNodeError::Silent) if state.is_enabled => slow.push(candidate),
+                _ => {}
+            }
+        }
+        NodeSurvey { records, candidates, slow }
     }
 }
 
-/// Returns the checks that succeed within [`CHAIN_TIMEOUT`], or else the first one that succeeds later.
+/// Returns the checks that succeed within [`CHAIN_TIMEOUT`], or else the first one that succeeds `within`.
 async fn confirmations<T>(
     mut checks: FuturesUnordered<impl Future<Output = Option<T>>>,
     within: Duration,
 ) -> Vec<T> {
     let (started, mut confirmed) = (Instant::now(), Vec::new());
     loop {
-        let wait = if confirmed.is_empty() { FIRST_CHAIN_TIMEOUT.min(within) } else { CHAIN_TIMEOUT };
+        let wait = if confirmed.is_empty() { within } else { CHAIN_TIMEOUT };
         let Ok(Some(check)) = timeout_at(started + wait, checks.next()).await else { return confirmed };
         confirmed.extend(check);
     }
@@ -165,7 +214,8 @@ mod tests {
                 Some(delay_ms)
             };
             let started = Instant::now();
-            let confirmed = confirmations(delays_ms.into_iter().map(check).collect(), PROBE_TIMEOUT).await;
+            let confirmed =
+                confirmations(delays_ms.into_iter().map(check).collect(), FIRST_CHAIN_TIMEOUT).await;
             assert_eq!((confirmed, started.elapsed().as_millis()), (expected, took_ms));
         }
     }

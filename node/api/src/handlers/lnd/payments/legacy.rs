@@ -51,7 +51,9 @@ pub(in crate::handlers::lnd) async fn send_payment_sync(
             return Ok(SendResponse { payment_error: format!("{NO_PATH}: {}", why.detail), ..response });
         }
         // Clients of this call often refund after any error, so it waits for a lost quorum to return.
-        Sent::Recorded(payment) => track::final_state(&call.context, *payment, false).await?,
+        Sent::Recorded(payment) => {
+            send::require_own(track::final_state(&call.context, *payment, false).await?)?
+        }
     };
     let shown = lnd_payment(&payment);
     if let Some(Outcome::Failed(failure)) = payment.outcome() {

@@ -32,7 +32,9 @@ pub(in crate::handlers::lnd) async fn send_payment(
     request: SendPaymentRequest,
 ) -> Result<Updates<Payment>, Status> {
     match send(&call, request.clone()).await? {
-        Sent::Recorded(payment) => Ok(track::updates(call.context, *payment, request.no_inflight_updates)),
+        Sent::Recorded(payment) => {
+            Ok(track::updates(call.context, *payment, request.no_inflight_updates, require_own))
+        }
         Sent::Declined(why) => Ok(Updates::new(stream::iter([Ok(declined(&call, request, &why))]))),
     }
 }
@@ -78,6 +80,14 @@ async fn decline(call: &Call, hash: Option<PaymentHash>, why: Failure) -> Result
 fn already_sent(blocked: &Started) -> Status {
     let is_paid = matches!(blocked, Started::Paid);
     Status::already_exists(if is_paid { "invoice is already paid" } else { "payment is in transition" })
+}
+
+/// Returns LND's error for a paid hash if a node has reported too late that another client paid it.
+pub(super) fn require_own(payment: OutgoingPayment) -> Result<OutgoingPayment, Status> {
+    if payment.success().is_some_and(|paid| paid.is_foreign) {
+        return Err(already_sent(&Started::Paid));
+    }
+    Ok(payment)
 }
 
 /// Checks that a failure may be reported for this hash.

@@ -77,7 +77,7 @@ pub(in crate::handlers::lnd) async fn track_payment(
     let hash = PaymentHash(bytes_32("hash", &request.payment_hash)?);
     let only_final = request.no_inflight_updates;
     let found = match view(&call, hash).await?.latest.filter(|payment| !payment.has_failed()) {
-        Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final)),
+        Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final, Ok)),
         None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
     };
     let is_unknown = |root_key| !call.context.read_cluster(|state| state.was_declined(root_key, &hash));
@@ -117,7 +117,7 @@ async fn confirm_unpaid(
         })
     });
     let elsewhere = at_front_nodes(context, records, only_final)?;
-    Ok(elsewhere.or_else(|| Some(updates(Arc::clone(context), payment, only_final))))
+    Ok(elsewhere.or_else(|| Some(updates(Arc::clone(context), payment, only_final, Ok))))
 }
 
 /// The error for a paying node that did not answer, if the answer would otherwise be a failure.
@@ -158,12 +158,18 @@ fn at_front_nodes(
     Ok(Some(Updates::new(all.try_filter(move |payment| future::ready(!only_final || is_final(payment))))))
 }
 
-/// Returns the stream of a payment's states, which ends with its final state.
-pub(super) fn updates(context: Arc<Context>, payment: OutgoingPayment, only_final: bool) -> Updates<Payment> {
+/// Returns the stream of a payment's states, which ends with its final state or with the error of `check`.
+pub(super) fn updates(
+    context: Arc<Context>,
+    payment: OutgoingPayment,
+    only_final: bool,
+    check: fn(OutgoingPayment) -> Result<OutgoingPayment, Status>,
+) -> Updates<Payment> {
     let progress = (payment.end.is_none() && !only_final).then(|| context.sender.progress_of(&payment));
-    let last = async move { Ok(context.sender.lnd_payment(&final_state(&context, payment, true).await?)) }
-        .boxed()
-        .shared();
+    let last =
+        async move { Ok(context.sender.lnd_payment(&check(final_state(&context, payment, true).await?)?)) }
+            .boxed()
+            .shared();
     let progress = stream::iter(progress).flatten().map(Ok).take_until(last.clone());
     Updates::new(progress.chain(stream::once(last)))
 }

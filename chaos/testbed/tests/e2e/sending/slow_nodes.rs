@@ -1,0 +1,69 @@
+//! Payments whose only usable node does not answer before they are committed.
+
+use super::{AMOUNT_MSAT, SendingCluster, assert_paid, begin, final_state};
+use crate::support::{ALICE, SOON};
+use mux_proto::lndapi::lnrpc::PaymentFailureReason;
+use mux_proto::lndapi::routerrpc::{SendPaymentRequest, router_client::RouterClient};
+use mux_testbed::cluster::Lnd;
+use mux_testbed::lndsim::payee::ForeignInvoice;
+use muxd::NodeWiring;
+use muxd::lnd::EndpointConfig;
+use tonic::{Code, Request};
+
+async fn pay_as_another_client(lnd: &Lnd, invoice: &ForeignInvoice) {
+    let endpoint = EndpointConfig { address: lnd.grpc.to_string(), tls_cert: lnd.tls_cert.clone().into() };
+    let channel = NodeWiring::default().lnd.listener(&endpoint).connect().await.unwrap();
+    let mut request = Request::new(SendPaymentRequest {
+        payment_request: invoice.encode(),
+        fee_limit_sat: 5,
+        timeout_seconds: 60,
+        no_inflight_updates: true,
+        ..Default::default()
+    });
+    let macaroon = hex::encode(std::fs::read(&lnd.paying_macaroon).unwrap());
+    request.metadata_mut().insert("macaroon", macaroon.parse().unwrap());
+    let updates = RouterClient::new(channel).send_payment_v2(request).await.unwrap().into_inner();
+    assert_paid(&final_state(updates).await.unwrap(), invoice);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_payment_waits_for_a_slow_node_within_its_timeout() {
+    let mut world = SendingCluster::start(|options| options.replicas = 1).await;
+    // Bob answers at once, but may not pay.
+    world.cli(0, &["front-node", "disable", "bob"]).await;
+    let [patient, hasty, paid] = [(); 3].map(|()| ForeignInvoice::fresh(AMOUNT_MSAT));
+    pay_as_another_client(&world.cluster.lnds[ALICE], &paid).await;
+
+    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    let request =
+        SendPaymentRequest { payment_request: hasty.encode(), timeout_seconds: 1, ..Default::default() };
+    let mut client = world.spender(0);
+    let (waiting, repeated, expiring) = tokio::join!(
+        begin(world.spender(0), &patient),
+        begin(world.spender(0), &paid),
+        client.router.send_payment_v2(request)
+    );
+    let failed = final_state(expiring.unwrap().into_inner()).await.unwrap();
+    world.world.cluster.lnds[ALICE].process.resume().unwrap();
+
+    assert_eq!(failed.failure_reason(), PaymentFailureReason::FailureReasonTimeout, "{failed:?}");
+    assert_paid(&final_state(waiting.unwrap()).await.unwrap(), &patient);
+    assert_eq!(final_state(repeated.unwrap()).await.unwrap_err().code(), Code::AlreadyExists);
+    for (invoice, payouts) in [(&patient, 1), (&hasty, 0), (&paid, 1)] {
+        assert_eq!(world.payers_of(invoice).await.len(), payouts);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shutdown_fails_a_payment_that_waits_for_a_slow_node_without_a_fence() {
+    let mut world = SendingCluster::start(|options| options.lnds = 1).await;
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    let _updates = begin(world.spender(0), &invoice).await.unwrap();
+    assert!(world.world.cluster.replicas[0].process.terminate(SOON).await.unwrap().success());
+    world.world.cluster.lnds[ALICE].process.resume().unwrap();
+
+    let failed = world.wait_final(1, &invoice).await;
+    assert_eq!(failed.failure_reason(), PaymentFailureReason::FailureReasonTimeout, "{failed:?}");
+    assert_eq!(world.payers_of(&invoice).await.len(), 0);
+}
