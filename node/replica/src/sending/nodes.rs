@@ -4,7 +4,7 @@ use super::probes::Probes;
 use super::quotes::{Destination, Quotes};
 use crate::definition::{Definition, Effective};
 use crate::link::{FenceView, FrontNodeView, Links, ListedChannel};
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_raft::consensus::{Consensus, StateCell};
 use mux_raft::machine::State;
@@ -23,6 +23,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
+
+/// How long a lookup waits for the other nodes once one has answered.
+pub(super) const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's record of a payment hash with its later updates, or why the node did not answer.
 pub type NodeRecord = Result<Option<(Payment, Streaming<Payment>)>, PayingNodeError>;
@@ -141,14 +144,14 @@ impl PayingNodes {
             .unwrap_or_default()
     }
 
-    /// Reads the record of a hash from several nodes at once. Waits for `short` if one of `awaited` has answered or all
-    /// of them have failed, else for `long`.
+    /// Reads the record of a hash from several nodes at once. Waits until one of `awaited` has answered or all of them
+    /// have failed, and then [`STRAGGLER_TIMEOUT`] for the others. Ends `within` in any case.
     pub(super) async fn records(
         &self,
         nodes: Vec<NodePubkey>,
         awaited: &[NodePubkey],
         hash: &PaymentHash,
-        (short, long): (Duration, Duration),
+        within: Duration,
     ) -> Vec<(NodePubkey, NodeRecord)> {
         let answered = &CancellationToken::new();
         let pending = &AtomicUsize::new(nodes.iter().filter(|node| awaited.contains(node)).count());
@@ -157,7 +160,10 @@ impl PayingNodes {
         }
         let read = |node| async move {
             let track = async { self.client(&node).await?.track(hash).await.map_err(PayingNodeError::from) };
-            let waited = timeout(long, join(sleep(short), answered.cancelled()));
+            let waited = timeout(within, async {
+                answered.cancelled().await;
+                sleep(STRAGGLER_TIMEOUT).await;
+            });
             let record = tokio::select! {
                 biased;
                 record = track => record,
@@ -182,6 +188,16 @@ impl PayingNodes {
             }
             Some(_) => {}
         }
+    }
+
+    /// Returns the paying nodes that are enabled and connected. Unlike [`Self::states`], it reads no payments.
+    pub(super) fn usable(&self, cell: &StateCell) -> Vec<NodePubkey> {
+        let effective = self.effective();
+        let connected = self.links.views().into_iter().filter(|view| view.client.is_some());
+        let mut nodes: Vec<_> =
+            connected.map(|view| view.node).filter(|node| effective.may_pay(node)).collect();
+        cell.read(|state| nodes.retain(|node| state.front_node_mode(node) == FrontNodeMode::Active));
+        nodes
     }
 
     /// Returns what this replica knows about each paying node.

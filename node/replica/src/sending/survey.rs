@@ -1,7 +1,7 @@
 //! Asks the paying nodes what is needed to choose one: their record of the hash, their health and their fee.
 
 use super::core::Candidate;
-use super::nodes::{NodeRecord, NodeState, PayingNodeError, PayingNodes};
+use super::nodes::{NodeRecord, NodeState, PayingNodeError, PayingNodes, STRAGGLER_TIMEOUT};
 use super::quotes::Destination;
 use super::{Quota, Sender};
 use futures::StreamExt as _;
@@ -15,14 +15,12 @@ use muxd_front_node::{PaymentClient, is_no_route};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long a probe waits for the other nodes once one has answered.
-const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// How long a probe waits for the first answer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// How long a committed payment waits for a slow node, unless its own timeout is shorter.
 const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(60);
+const SLOW_NODE_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a survey is repeated while only a silent node could take the attempt, as right after a proxy's reload.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -55,7 +53,7 @@ impl Sender {
         if !shared.is_empty() {
             quota.pace_lookup().await;
         }
-        nodes.records(shared.clone(), &shared, hash, (STRAGGLER_TIMEOUT, PROBE_TIMEOUT)).await
+        nodes.records(shared.clone(), &shared, hash, PROBE_TIMEOUT).await
     }
 
     /// Surveys the nodes for a new payment. Ends by `until`, except that every node gets [`STRAGGLER_TIMEOUT`].
@@ -95,38 +93,35 @@ impl Sender {
         failed: &[Attempt],
         (within, for_chain): (Duration, Duration),
     ) -> NodeSurvey {
-        let (Some(nodes), started) = (self.nodes(), Instant::now()) else { return NodeSurvey::default() };
-        let within = within.max(STRAGGLER_TIMEOUT);
-        loop {
-            let left = within.saturating_sub(started.elapsed());
-            let waits = (left, for_chain.min(left));
-            let survey = Box::pin(self.survey_once(nodes, hash, (destination, failed), waits)).await;
-            let may_improve = destination.paths.choose(&survey.candidates, failed).is_none()
-                && survey.records.iter().any(|(_, record)| record.is_err());
-            if !may_improve || started.elapsed() + RECONNECT_PAUSE >= RECONNECT_TIMEOUT.min(within) {
-                return survey;
-            }
-            sleep(RECONNECT_PAUSE).await;
-        }
+        let Some(nodes) = self.nodes() else { return NodeSurvey::default() };
+        let end = Instant::now() + within.max(STRAGGLER_TIMEOUT);
+        let survey_once = || self.survey_once(nodes, hash, (destination, failed), (end, for_chain));
+        let until_usable = || self.until_usable(nodes, |node| may_take(*node, destination, failed));
+        repeat(end, || Box::pin(survey_once()), until_usable).await
     }
 
+    /// Returns `None` if another node has become usable before the answers came.
     async fn survey_once(
         &self,
         nodes: &PayingNodes,
         hash: &PaymentHash,
         (destination, failed): (&Destination, &[Attempt]),
-        (within, for_chain): (Duration, Duration),
-    ) -> NodeSurvey {
+        (end, for_chain): (Instant, Duration),
+    ) -> Option<(NodeSurvey, Prospect)> {
         let states = nodes.states(self.consensus.state());
         let usable: Vec<_> = states.iter().filter(|one| one.is_enabled && one.is_connected).collect();
-        let may_take =
-            |node: &NodePubkey| destination.paths.choose(&[Candidate::unknown(*node)], failed).is_some();
-        let awaited: Vec<_> = usable.iter().map(|one| one.node).filter(may_take).collect();
         let healthy: Vec<_> = usable.iter().copied().filter(|one| !one.is_stalled).collect();
+        let may_take = |node: &NodePubkey| may_take(*node, destination, failed);
+        // A node with a stalled chain backend reports its record at once, which must not end the wait for a healthy one.
+        let preferred = if healthy.iter().any(|one| may_take(&one.node)) { &healthy } else { &usable };
+        let awaited: Vec<_> = preferred.iter().map(|one| one.node).filter(may_take).collect();
+        let within = end.saturating_duration_since(Instant::now());
+        let for_chain = within.min(if awaited.is_empty() { CHAIN_TIMEOUT } else { for_chain });
+        let unchecked = if let [only] = healthy[..] { Some(only.node) } else { None };
         let is_direct = |one: &NodeState| one.can_pay_directly(destination);
         // A node that seems stalled gets a chance only if there is no other. With one healthy node, there is no choice.
         let checked = match healthy.len() {
-            0 => usable,
+            0 => usable.clone(),
             1 => Vec::new(),
             _ => healthy,
         };
@@ -140,18 +135,25 @@ impl Sender {
         asked.retain(|node| {
             !states.iter().any(|one| one.node == *node && one.is_exclusive && !one.is_enabled)
         });
-        let (records, confirmed) = join(
-            nodes.records(asked, &awaited, hash, (STRAGGLER_TIMEOUT, within)),
+        let answers = join(
+            nodes.records(asked, &awaited, hash, within),
             confirmations(checked.iter().map(|one| check(one.node)).collect(), for_chain),
-        )
-        .await;
+        );
+        let is_new = |node: &NodePubkey| may_take(node) && !usable.iter().any(|one| one.node == *node);
+        let (records, confirmed) = tokio::select! {
+            biased;
+            answers = answers => answers,
+            () = self.until_usable(nodes, is_new) => return None,
+        };
         let (confirmed, quotes): (Vec<_>, Vec<_>) = confirmed.into_iter().unzip();
         let _ = timeout(QUOTE_TIMEOUT, join_all(quotes.into_iter().flatten())).await;
 
         // The balances are read last, because concurrent payments may have started meanwhile.
         let states = nodes.states(self.consensus.state());
-        let (mut candidates, mut slow) = (Vec::new(), Vec::new());
-        for (node, record) in &records {
+        // While the only healthy node answers slowly, it can come to seem stalled.
+        let is_healthy = |one: &NodeState| !one.is_stalled || unchecked == Some(one.node);
+        let mut survey = NodeSurvey { records, ..NodeSurvey::default() };
+        for (node, record) in &survey.records {
             let Some(state) = states.iter().find(|one| one.node == *node) else { continue };
             let payment = record.as_ref().ok().and_then(Option::as_ref);
             let candidate = Candidate {
@@ -162,17 +164,67 @@ impl Sender {
                 fee_msat: if is_direct(state) { Some(0) } else { nodes.quotes.fee_msat(*node, destination) },
                 sendable_msat: state.sendable_msat,
             };
-            let is_healthy = candidate.is_confirmed || !state.is_stalled;
+            let may_pay = state.is_enabled && (candidate.is_confirmed || is_healthy(state));
             match record {
-                Ok(_) if candidate.has_payment || (state.is_enabled && is_healthy) => {
-                    candidates.push(candidate);
-                }
+                Ok(_) if candidate.has_payment || may_pay => survey.candidates.push(candidate),
                 // A slow node also seems stalled, so its health does not count until it answers.
-                Err(PayingNodeError::Silent) if state.is_enabled => slow.push(candidate),
+                Err(PayingNodeError::Silent) if state.is_enabled => survey.slow.push(candidate),
                 _ => {}
             }
         }
-        NodeSurvey { records, candidates, slow }
+        let is_open = destination.paths.choose(&survey.candidates, failed).is_none();
+        let prospect = Prospect {
+            lacks_record: is_open && survey.records.iter().any(|(_, record)| record.is_err()),
+            has_untried_node: is_open && states.iter().any(|one| one.is_enabled && may_take(&one.node)),
+        };
+        Some((survey, prospect))
+    }
+
+    /// Waits at least [`SLOW_NODE_PAUSE`], and until one of the wanted nodes is enabled and connected.
+    async fn until_usable(&self, nodes: &PayingNodes, is_wanted: impl Fn(&NodePubkey) -> bool) {
+        loop {
+            sleep(SLOW_NODE_PAUSE).await;
+            if nodes.usable(self.consensus.state()).iter().any(&is_wanted) {
+                return;
+            }
+        }
+    }
+}
+
+fn may_take(node: NodePubkey, destination: &Destination, failed: &[Attempt]) -> bool {
+    destination.paths.choose(&[Candidate::unknown(node)], failed).is_some()
+}
+
+/// Why repeating a survey may find a node for the attempt. Both are false if it has found one.
+#[derive(Clone, Copy, Default)]
+struct Prospect {
+    lacks_record: bool,
+    has_untried_node: bool,
+}
+
+/// Repeats a survey for [`RECONNECT_TIMEOUT`] while a record is missing. Once a node has been slow, repeats it until
+/// `end` while any node could take the attempt: a node that hangs loses its connection, and may return.
+async fn repeat<T, F: Future<Output = Option<(T, Prospect)>>, U: Future>(
+    end: Instant,
+    mut survey_once: impl FnMut() -> F,
+    until_usable: impl Fn() -> U,
+) -> T {
+    let (reconnect_by, mut has_waited) = (end.min(Instant::now() + RECONNECT_TIMEOUT), false);
+    loop {
+        let started = Instant::now();
+        let surveyed = survey_once().await;
+        has_waited |= started.elapsed() >= RECONNECT_TIMEOUT;
+        let Some((survey, prospect)) = surveyed else { continue };
+        if has_waited {
+            let has_time = Instant::now() + SLOW_NODE_PAUSE < end;
+            if !prospect.has_untried_node || !has_time || timeout_at(end, until_usable()).await.is_err() {
+                return survey;
+            }
+        } else if prospect.lacks_record && Instant::now() + RECONNECT_PAUSE < reconnect_by {
+            sleep(RECONNECT_PAUSE).await;
+        } else {
+            return survey;
+        }
     }
 }
 
@@ -199,6 +251,37 @@ async fn has_chain_backend(client: &PaymentClient) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_survey_is_repeated_briefly_for_a_node_that_is_down_and_to_the_end_for_one_that_was_slow() {
+        let found = Some(Prospect::default());
+        let down = Some(Prospect { lacks_record: true, has_untried_node: true });
+        let stalled = Some(Prospect { lacks_record: false, has_untried_node: true });
+        let all_tried = Some(Prospect { lacks_record: true, has_untried_node: false });
+        // The duration and result of each survey. The last one repeats.
+        for (surveys, took_ms) in [
+            (vec![(5, found)], 5),
+            (vec![(5, stalled)], 5),
+            (vec![(0, down)], 1_400),
+            (vec![(3_000, all_tried)], 3_000),
+            (vec![(3_000, None), (5, found)], 3_005),
+            (vec![(4_000, stalled), (5, found)], 11_005),
+            (vec![(15_000, down), (5, found)], 22_005),
+            (vec![(15_000, down), (0, down)], 60_000),
+        ] {
+            let (started, mut script) = (Instant::now(), surveys.iter());
+            let survey_once = || {
+                let (delay_ms, prospect) = *script.next().or_else(|| surveys.last()).unwrap();
+                async move {
+                    sleep(Duration::from_millis(delay_ms)).await;
+                    prospect.map(|prospect| ((), prospect))
+                }
+            };
+            let until_usable = || sleep(Duration::from_secs(7));
+            repeat(started + SLOW_NODE_TIMEOUT, survey_once, until_usable).await;
+            assert_eq!(started.elapsed().as_millis(), took_ms);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_node_is_awaited_only_while_no_other_has_responded() {

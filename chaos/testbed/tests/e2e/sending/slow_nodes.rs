@@ -1,13 +1,16 @@
 //! Payments whose only usable node does not answer before they are committed.
 
 use super::{AMOUNT_MSAT, SendingCluster, assert_paid, begin, final_state};
-use crate::support::{ALICE, SOON};
+use crate::support::{ALICE, BOB, SOON, wait_until};
 use mux_proto::lndapi::lnrpc::PaymentFailureReason;
 use mux_proto::lndapi::routerrpc::{SendPaymentRequest, router_client::RouterClient};
+use mux_proto::lndsim::v1::StopChainBackendRequest;
 use mux_testbed::cluster::Lnd;
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use muxd::NodeWiring;
 use muxd::lnd::EndpointConfig;
+use std::time::Duration;
+use tokio::time::sleep;
 use tonic::{Code, Request};
 
 async fn pay_as_another_client(lnd: &Lnd, invoice: &ForeignInvoice) {
@@ -66,4 +69,57 @@ async fn a_shutdown_fails_a_payment_that_waits_for_a_slow_node_without_a_fence()
     let failed = world.wait_final(1, &invoice).await;
     assert_eq!(failed.failure_reason(), PaymentFailureReason::FailureReasonTimeout, "{failed:?}");
     assert_eq!(world.payers_of(&invoice).await.len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_of_two_slow_nodes_does_not_pay_a_hash_that_the_second_has_paid() {
+    let mut world = SendingCluster::start(|options| options.replicas = 1).await;
+    let paid = ForeignInvoice::fresh(AMOUNT_MSAT);
+    pay_as_another_client(&world.cluster.lnds[ALICE], &paid).await;
+    for lnd in &mut world.world.cluster.lnds {
+        lnd.process.pause().unwrap();
+    }
+    let updates = begin(world.spender(0), &paid).await.unwrap();
+    for (delay_ms, at) in [(1_500, BOB), (200, ALICE)] {
+        sleep(Duration::from_millis(delay_ms)).await;
+        world.world.cluster.lnds[at].process.resume().unwrap();
+    }
+    assert_eq!(final_state(updates).await.unwrap_err().code(), Code::AlreadyExists);
+    assert_eq!(world.payers_of(&paid).await, ["alice"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_payment_that_waits_for_a_slow_node_uses_one_that_becomes_usable() {
+    let mut world = SendingCluster::start(|options| options.replicas = 1).await;
+    // A disabled node that is exclusive is not asked for its record.
+    let admin = world.cluster.budget_admin_macaroon().unwrap();
+    world.cli(0, &["--macaroon", admin.to_str().unwrap(), "payment", "exclusive", "bob"]).await;
+    world.cli(0, &["front-node", "disable", "bob"]).await;
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    let updates = begin(world.spender(0), &invoice).await.unwrap();
+    world.cli(0, &["front-node", "enable", "bob"]).await;
+    assert_paid(&final_state(updates).await.unwrap(), &invoice);
+    world.world.cluster.lnds[ALICE].process.resume().unwrap();
+    assert_eq!(world.payers_of(&invoice).await, ["bob"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_node_does_not_end_the_wait_for_a_slow_one() {
+    let mut world = SendingCluster::start(|options| options.replicas = 1).await;
+    let stop = StopChainBackendRequest { stop: true, ..Default::default() };
+    world.cluster.lnds[BOB].control().stop_chain_backend(stop).await.unwrap();
+    let is_stalled = || async {
+        let alarms = world.json(0, &["status"]).await["sending_alarms"].to_string();
+        alarms.contains("bob gets no new outgoing payments, because its chain").then_some(())
+    };
+    wait_until("Bob counts as stalled", is_stalled).await;
+
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    let updates = begin(world.spender(0), &invoice).await.unwrap();
+    sleep(Duration::from_millis(2_500)).await;
+    world.world.cluster.lnds[ALICE].process.resume().unwrap();
+    assert_paid(&final_state(updates).await.unwrap(), &invoice);
+    assert_eq!(world.payers_of(&invoice).await, ["alice"]);
 }
