@@ -203,7 +203,12 @@ mod slow {
             for lnd in [ALICE, BOB] {
                 world.cluster.restart_proxy(lnd).await.unwrap();
             }
-            world.wait_state(paid.1, InvoiceState::Settled).await;
+            // If the journals have only the decision, the HTLCs' results come with the next lookup, within 30 s.
+            let is_settled = || async {
+                let invoice = world.cluster.replicas[0].client.invoice(paid.1).await.ok()??;
+                (invoice.state() == InvoiceState::Settled).then_some(())
+            };
+            mux_testbed::cluster::until("the payment is recovered", SOON * 3, is_settled).await.unwrap();
             world.wait_status("MuxRestoreIncomplete", false).await;
             world.cluster.wait_ready(SOON).await.unwrap();
             world.assert_refused(&paid.0).await;

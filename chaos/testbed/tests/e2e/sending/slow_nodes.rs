@@ -9,9 +9,22 @@ use mux_testbed::cluster::Lnd;
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use muxd::NodeWiring;
 use muxd::lnd::EndpointConfig;
+use std::fs::{DirEntry, read_dir, read_to_string};
 use std::time::Duration;
 use tokio::time::sleep;
 use tonic::{Code, Request};
+
+/// Pauses a node, and waits until it has stopped: on a busy machine, its threads can still answer after the signal.
+async fn freeze(lnd: &mut Lnd) {
+    lnd.process.pause().unwrap();
+    let threads = format!("/proc/{}/task", lnd.process.pid());
+    let has_stopped = |thread: std::io::Result<DirEntry>| {
+        let status = thread.and_then(|thread| read_to_string(thread.path().join("status")));
+        status.is_ok_and(|status| status.contains("State:\tT"))
+    };
+    let is_frozen = || async { read_dir(&threads).unwrap().all(has_stopped).then_some(()) };
+    wait_until("the node has stopped", is_frozen).await;
+}
 
 async fn pay_as_another_client(lnd: &Lnd, invoice: &ForeignInvoice) {
     let endpoint = EndpointConfig { address: lnd.grpc.to_string(), tls_cert: lnd.tls_cert.clone().into() };
@@ -37,7 +50,7 @@ async fn a_payment_waits_for_a_slow_node_within_its_timeout() {
     let [patient, hasty, paid] = [(); 3].map(|()| ForeignInvoice::fresh(AMOUNT_MSAT));
     pay_as_another_client(&world.cluster.lnds[ALICE], &paid).await;
 
-    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    freeze(&mut world.world.cluster.lnds[ALICE]).await;
     let request =
         SendPaymentRequest { payment_request: hasty.encode(), timeout_seconds: 1, ..Default::default() };
     let mut client = world.spender(0);
@@ -61,7 +74,7 @@ async fn a_payment_waits_for_a_slow_node_within_its_timeout() {
 async fn a_shutdown_fails_a_payment_that_waits_for_a_slow_node_without_a_fence() {
     let mut world = SendingCluster::start(|options| options.lnds = 1).await;
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
-    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    freeze(&mut world.world.cluster.lnds[ALICE]).await;
     let _updates = begin(world.spender(0), &invoice).await.unwrap();
     assert!(world.world.cluster.replicas[0].process.terminate(SOON).await.unwrap().success());
     world.world.cluster.lnds[ALICE].process.resume().unwrap();
@@ -77,7 +90,7 @@ async fn the_first_of_two_slow_nodes_does_not_pay_a_hash_that_the_second_has_pai
     let paid = ForeignInvoice::fresh(AMOUNT_MSAT);
     pay_as_another_client(&world.cluster.lnds[ALICE], &paid).await;
     for lnd in &mut world.world.cluster.lnds {
-        lnd.process.pause().unwrap();
+        freeze(lnd).await;
     }
     let updates = begin(world.spender(0), &paid).await.unwrap();
     for (delay_ms, at) in [(1_500, BOB), (200, ALICE)] {
@@ -96,7 +109,7 @@ async fn a_payment_that_waits_for_a_slow_node_uses_one_that_becomes_usable() {
     world.cli(0, &["--macaroon", admin.to_str().unwrap(), "payment", "exclusive", "bob"]).await;
     world.cli(0, &["front-node", "disable", "bob"]).await;
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
-    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    freeze(&mut world.world.cluster.lnds[ALICE]).await;
     let updates = begin(world.spender(0), &invoice).await.unwrap();
     world.cli(0, &["front-node", "enable", "bob"]).await;
     assert_paid(&final_state(updates).await.unwrap(), &invoice);
@@ -116,7 +129,7 @@ async fn a_stalled_node_does_not_end_the_wait_for_a_slow_one() {
     wait_until("Bob counts as stalled", is_stalled).await;
 
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
-    world.world.cluster.lnds[ALICE].process.pause().unwrap();
+    freeze(&mut world.world.cluster.lnds[ALICE]).await;
     let updates = begin(world.spender(0), &invoice).await.unwrap();
     sleep(Duration::from_millis(2_500)).await;
     world.world.cluster.lnds[ALICE].process.resume().unwrap();
