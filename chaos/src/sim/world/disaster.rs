@@ -228,7 +228,8 @@ impl Disaster {
             // Short times matter most, because the restored cluster is then still reconciling.
             share = self.rng.random::<f64>().powi(2) / 2.0;
         }
-        self.run_with_faults(time.mul_f64(share).max(self.old_majority_stays()))
+        self.run_with_faults(time.mul_f64(share).max(self.old_majority_stays()))?;
+        self.await_fencing()
     }
 
     fn tick(&mut self) -> Result<(), String> {

@@ -100,6 +100,15 @@ impl Disaster {
         self.old.running.map_or(Duration::ZERO, |(_, end)| end.since(self.now))
     }
 
+    /// Runs until the old majority has noticed the fence. Otherwise the run could end before that is overdue.
+    pub(super) fn await_fencing(&mut self) -> Result<(), String> {
+        if self.old.running.is_some() && !self.old.has_noticed && !self.old.fenced.is_empty() {
+            self.heal()?;
+            self.run_until(2 * NOTICE_MAX, |run| run.old.running.is_none())?;
+        }
+        Ok(())
+    }
+
     pub(super) fn step_old_majority(&mut self, now: SimTime, until: SimTime) -> Result<(), String> {
         let Some((start, end)) = self.old.running.filter(|(start, _)| now >= *start) else { return Ok(()) };
         if now >= end && (self.old.has_noticed || self.old.fenced.is_empty()) {
