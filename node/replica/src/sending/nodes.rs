@@ -144,16 +144,17 @@ impl PayingNodes {
             .unwrap_or_default()
     }
 
-    /// Reads the record of a hash from several nodes at once. Waits until one of `awaited` has answered or all of them
-    /// have failed, and then [`STRAGGLER_TIMEOUT`] for the others. Ends `within` in any case.
+    /// Reads the record of a hash from several nodes at once. Waits until one of `awaited` has answered, all of them
+    /// have failed or the wait is `interrupted`, and then [`STRAGGLER_TIMEOUT`] for the others. Ends `within` in any case.
     pub(super) async fn records(
         &self,
         nodes: Vec<NodePubkey>,
         awaited: &[NodePubkey],
         hash: &PaymentHash,
         within: Duration,
+        interrupted: &CancellationToken,
     ) -> Vec<(NodePubkey, NodeRecord)> {
-        let answered = &CancellationToken::new();
+        let answered = &interrupted.child_token();
         let pending = &AtomicUsize::new(nodes.iter().filter(|node| awaited.contains(node)).count());
         if pending.load(Ordering::Relaxed) == 0 {
             answered.cancel();

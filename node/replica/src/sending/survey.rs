@@ -12,8 +12,10 @@ use mux_proto::lndapi::routerrpc::RouteFeeRequest;
 use mux_raft::machine::sending::Attempt;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_front_node::{PaymentClient, is_no_route};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 /// How long a probe waits for the first answer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -53,7 +55,7 @@ impl Sender {
         if !shared.is_empty() {
             quota.pace_lookup().await;
         }
-        nodes.records(shared.clone(), &shared, hash, PROBE_TIMEOUT).await
+        nodes.records(shared.clone(), &shared, hash, PROBE_TIMEOUT, &CancellationToken::new()).await
     }
 
     /// Surveys the nodes for a new payment. Ends by `until`, except that every node gets [`STRAGGLER_TIMEOUT`].
@@ -96,11 +98,11 @@ impl Sender {
         let Some(nodes) = self.nodes() else { return NodeSurvey::default() };
         let end = Instant::now() + within.max(STRAGGLER_TIMEOUT);
         let survey_once = || self.survey_once(nodes, hash, (destination, failed), (end, for_chain));
-        let until_usable = || self.until_usable(nodes, |node| may_take(*node, destination, failed));
+        let until_usable = || until_new_node(Vec::new(), || self.takers(nodes, destination, failed));
         repeat(end, || Box::pin(survey_once()), until_usable).await
     }
 
-    /// Returns `None` if another node has become usable before the answers came.
+    /// Returns `None` if another node has become usable meanwhile, and the answers name no node for the attempt.
     async fn survey_once(
         &self,
         nodes: &PayingNodes,
@@ -135,17 +137,22 @@ impl Sender {
         asked.retain(|node| {
             !states.iter().any(|one| one.node == *node && one.is_exclusive && !one.is_enabled)
         });
-        let answers = join(
-            nodes.records(asked, &awaited, hash, within),
-            confirmations(checked.iter().map(|one| check(one.node)).collect(), for_chain),
-        );
-        let is_new = |node: &NodePubkey| may_take(node) && !usable.iter().any(|one| one.node == *node);
+        let (interrupted, checks) = (CancellationToken::new(), checked.iter().map(|one| check(one.node)));
+        let mut answers = pin!(join(
+            nodes.records(asked, &awaited, hash, within, &interrupted),
+            interrupted.run_until_cancelled(confirmations(checks.collect(), for_chain)),
+        ));
+        let known = usable.iter().map(|one| one.node).collect();
         let (records, confirmed) = tokio::select! {
             biased;
-            answers = answers => answers,
-            () = self.until_usable(nodes, is_new) => return None,
+            answers = &mut answers => answers,
+            () = until_new_node(known, || self.takers(nodes, destination, failed)) => {
+                // The lookups must finish, because a slow node may not report its payment in time again.
+                interrupted.cancel();
+                answers.await
+            }
         };
-        let (confirmed, quotes): (Vec<_>, Vec<_>) = confirmed.into_iter().unzip();
+        let (confirmed, quotes): (Vec<_>, Vec<_>) = confirmed.into_iter().flatten().unzip();
         let _ = timeout(QUOTE_TIMEOUT, join_all(quotes.into_iter().flatten())).await;
 
         // The balances are read last, because concurrent payments may have started meanwhile.
@@ -173,6 +180,9 @@ impl Sender {
             }
         }
         let is_open = destination.paths.choose(&survey.candidates, failed).is_none();
+        if is_open && interrupted.is_cancelled() {
+            return None;
+        }
         let prospect = Prospect {
             lacks_record: is_open && survey.records.iter().any(|(_, record)| record.is_err()),
             has_untried_node: is_open && states.iter().any(|one| one.is_enabled && may_take(&one.node)),
@@ -180,14 +190,23 @@ impl Sender {
         Some((survey, prospect))
     }
 
-    /// Waits at least [`SLOW_NODE_PAUSE`], and until one of the wanted nodes is enabled and connected.
-    async fn until_usable(&self, nodes: &PayingNodes, is_wanted: impl Fn(&NodePubkey) -> bool) {
-        loop {
-            sleep(SLOW_NODE_PAUSE).await;
-            if nodes.usable(self.consensus.state()).iter().any(&is_wanted) {
-                return;
-            }
+    /// Returns the enabled and connected nodes that may take the attempt after `failed`.
+    fn takers(&self, nodes: &PayingNodes, destination: &Destination, failed: &[Attempt]) -> Vec<NodePubkey> {
+        let mut usable = nodes.usable(self.consensus.state());
+        usable.retain(|node| may_take(*node, destination, failed));
+        usable
+    }
+}
+
+/// Calls `list` after every [`SLOW_NODE_PAUSE`], until it has a node that it lacked the last time, or that `known` lacks.
+async fn until_new_node<N: PartialEq>(mut known: Vec<N>, mut list: impl FnMut() -> Vec<N>) {
+    loop {
+        sleep(SLOW_NODE_PAUSE).await;
+        let listed = list();
+        if listed.iter().any(|node| !known.contains(node)) {
+            return;
         }
+        known = listed;
     }
 }
 
@@ -281,6 +300,13 @@ mod tests {
             repeat(started + SLOW_NODE_TIMEOUT, survey_once, until_usable).await;
             assert_eq!(started.elapsed().as_millis(), took_ms);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_reconnects_counts_as_new() {
+        let (started, mut lists) = (Instant::now(), ["ab", "a", "a", "ab", "abc"].into_iter());
+        until_new_node(vec!['a', 'b'], || lists.next().unwrap().chars().collect()).await;
+        assert_eq!(started.elapsed(), 4 * SLOW_NODE_PAUSE);
     }
 
     #[tokio::test(start_paused = true)]

@@ -42,6 +42,13 @@ async fn pay_as_another_client(lnd: &Lnd, invoice: &ForeignInvoice) {
     assert_paid(&final_state(updates).await.unwrap(), invoice);
 }
 
+/// Makes Bob exclusive and disables him, so that he is not even asked for his record.
+async fn set_bob_aside(world: &SendingCluster) {
+    let admin = world.cluster.budget_admin_macaroon().unwrap();
+    world.cli(0, &["--macaroon", admin.to_str().unwrap(), "payment", "exclusive", "bob"]).await;
+    world.cli(0, &["front-node", "disable", "bob"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_payment_waits_for_a_slow_node_within_its_timeout() {
     let mut world = SendingCluster::start(|options| options.replicas = 1).await;
@@ -104,10 +111,7 @@ async fn the_first_of_two_slow_nodes_does_not_pay_a_hash_that_the_second_has_pai
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_payment_that_waits_for_a_slow_node_uses_one_that_becomes_usable() {
     let mut world = SendingCluster::start(|options| options.replicas = 1).await;
-    // A disabled node that is exclusive is not asked for its record.
-    let admin = world.cluster.budget_admin_macaroon().unwrap();
-    world.cli(0, &["--macaroon", admin.to_str().unwrap(), "payment", "exclusive", "bob"]).await;
-    world.cli(0, &["front-node", "disable", "bob"]).await;
+    set_bob_aside(&world).await;
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
     freeze(&mut world.world.cluster.lnds[ALICE]).await;
     let updates = begin(world.spender(0), &invoice).await.unwrap();
@@ -115,6 +119,35 @@ async fn a_payment_that_waits_for_a_slow_node_uses_one_that_becomes_usable() {
     assert_paid(&final_state(updates).await.unwrap(), &invoice);
     world.world.cluster.lnds[ALICE].process.resume().unwrap();
     assert_eq!(world.payers_of(&invoice).await, ["bob"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_becomes_usable_does_not_pay_a_hash_that_another_has_reported_as_paid() {
+    const CAROL: usize = 2;
+    let mut world = SendingCluster::start(|options| (options.replicas, options.lnds) = (1, 3)).await;
+    let paid = ForeignInvoice::fresh(AMOUNT_MSAT);
+    pay_as_another_client(&world.cluster.lnds[ALICE], &paid).await;
+    set_bob_aside(&world).await;
+    // The answer of a disabled node does not end the wait for Carol.
+    world.cli(0, &["front-node", "disable", "alice"]).await;
+    for at in [ALICE, CAROL] {
+        freeze(&mut world.world.cluster.lnds[at]).await;
+    }
+    let updates = begin(world.spender(0), &paid).await.unwrap();
+
+    // Alice reports her payment once, and is then too slow to repeat that.
+    world.world.cluster.lnds[ALICE].process.resume().unwrap();
+    sleep(Duration::from_secs(2)).await;
+    freeze(&mut world.world.cluster.lnds[ALICE]).await;
+    world.cli(0, &["front-node", "enable", "bob"]).await;
+    sleep(Duration::from_secs(4)).await;
+    for at in [ALICE, CAROL] {
+        world.world.cluster.lnds[at].process.resume().unwrap();
+    }
+
+    let result = final_state(updates).await;
+    assert_eq!(world.payers_of(&paid).await, ["alice"]);
+    assert_eq!(result.unwrap_err().code(), Code::AlreadyExists);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
