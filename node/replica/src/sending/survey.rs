@@ -133,13 +133,9 @@ impl Sender {
             let quotes = needs_quotes.then(|| nodes.quotes.refresh(node, &client, destination));
             has_chain_backend(&client).await.then_some((node, quotes))
         };
-        let mut asked = self.read(|state| nodes.members(state));
-        asked.retain(|node| {
-            !states.iter().any(|one| one.node == *node && one.is_exclusive && !one.is_enabled)
-        });
         let (interrupted, checks) = (CancellationToken::new(), checked.iter().map(|one| check(one.node)));
         let mut answers = pin!(join(
-            nodes.records(asked, &awaited, hash, within, &interrupted),
+            nodes.records(self.asked(nodes, &states), &awaited, hash, within, &interrupted),
             interrupted.run_until_cancelled(confirmations(checks.collect(), for_chain)),
         ));
         let known = usable.iter().map(|one| one.node).collect();
@@ -188,6 +184,15 @@ impl Sender {
             has_untried_node: is_open && states.iter().any(|one| one.is_enabled && may_take(&one.node)),
         };
         Some((survey, prospect))
+    }
+
+    /// Returns the nodes that a survey asks for their record: all but those that are exclusive and disabled.
+    fn asked(&self, nodes: &PayingNodes, states: &[NodeState]) -> Vec<NodePubkey> {
+        let mut asked = self.read(|state| nodes.members(state));
+        asked.retain(|node| {
+            !states.iter().any(|one| one.node == *node && one.is_exclusive && !one.is_enabled)
+        });
+        asked
     }
 
     /// Returns the enabled and connected nodes that may take the attempt after `failed`.
