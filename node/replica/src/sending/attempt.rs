@@ -1,6 +1,6 @@
 //! Sends and tracks one attempt, commits its end, and continues with the next attempt.
 
-use super::core::{self, PaymentRecord, RequestDelivery, Verdict};
+use super::core::{self, Candidate, PaymentRecord, RequestDelivery, Verdict};
 use super::draining::SendPermit;
 use super::nodes::{PayingNodeError, describe};
 use super::queue::{RESTRICTED, TriedGrants};
@@ -38,6 +38,20 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An attempt, and what the process that planned it knows about its node.
+#[derive(Clone, Copy)]
+pub(super) struct PlannedAttempt {
+    request: AttemptRequest,
+    /// Whether the node has reported another client's payment of the hash.
+    has_payment: bool,
+}
+
+impl From<AttemptRequest> for PlannedAttempt {
+    fn from(request: AttemptRequest) -> Self {
+        Self { request, has_payment: false }
+    }
+}
+
 /// The state of one attempt on this replica.
 struct AttemptTracker<'a> {
     sender: &'a Sender,
@@ -58,15 +72,20 @@ impl Sender {
     pub(super) async fn drive(
         &self,
         hash: PaymentHash,
-        mut request: AttemptRequest,
+        mut attempt: PlannedAttempt,
         mut permit: Option<SendPermit>,
     ) {
         let mut tried = TriedGrants::new();
         let counted =
             permit.as_ref().and_then(|_| self.read(|state| Some(state.payment_in_flight(&hash)?.root_key)));
         loop {
+            let PlannedAttempt { request, has_payment } = attempt;
             let closed = self.watches.lock().track(hash, request.tag);
-            let (fate, tried) = (RequestDelivery::Pending, tried.entry(request.node).or_default());
+            let (mut fate, tried) = (RequestDelivery::Pending, tried.entry(request.node).or_default());
+            if has_payment {
+                // Nothing is sent, and only the node's record can end the attempt, so that no other node pays.
+                (fate, permit) = (RequestDelivery::Refused(core::OTHER_CLIENT.into()), None);
+            }
             let sent_msat = &OnceLock::new();
             let tracker =
                 AttemptTracker { sender: self, hash, request, fate, tried, restriction: None, sent_msat };
@@ -88,7 +107,7 @@ impl Sender {
             }
             let ended = (outcome, sent_msat.get().copied());
             let Some(next) = self.advance(&hash, request.tag, ended).await else { return };
-            request = next;
+            attempt = next;
         }
     }
 
@@ -98,11 +117,11 @@ impl Sender {
         hash: &PaymentHash,
         tag: AttemptTag,
         (outcome, sent_msat): (Outcome, Option<Msat>),
-    ) -> Option<AttemptRequest> {
+    ) -> Option<PlannedAttempt> {
         let closed = self.watches.lock().track(*hash, tag);
         let next = closed.run_until_cancelled(Box::pin(self.plan_next(hash, tag, &outcome))).await?;
-        self.end_attempt(hash, tag, (outcome, sent_msat), next).await;
-        next.filter(|next| self.open_payment(hash, next.tag).is_some())
+        self.end_attempt(hash, tag, (outcome, sent_msat), next.map(|next| next.request)).await;
+        next.filter(|next| self.open_payment(hash, next.request.tag).is_some())
     }
 
     /// Returns a payment if its open attempt has this tag.
@@ -118,7 +137,7 @@ impl Sender {
         hash: &PaymentHash,
         tag: AttemptTag,
         outcome: &Outcome,
-    ) -> Option<AttemptRequest> {
+    ) -> Option<PlannedAttempt> {
         let Outcome::Failed(failure) = outcome else { return None };
         let mut payment = self.open_payment(hash, tag)?;
         let (left_ms, started) =
@@ -130,9 +149,13 @@ impl Sender {
         }
         payment.attempts.last_mut()?.failure = Some(failure.clone());
         let left = Duration::from_millis(left_ms);
-        let node = self.next_node(hash, &destination, &payment.attempts, left).await?;
+        let Candidate { node, has_payment, .. } =
+            self.next_node(hash, &destination, &payment.attempts, left).await?;
         let left_ms = u64::try_from(left.saturating_sub(started.elapsed()).as_millis()).ok()?;
-        Some(core::plan(node, self.new_tag(), self.now_ms(), left_ms))
+        Some(PlannedAttempt {
+            request: core::plan(node, self.new_tag(), self.now_ms(), left_ms),
+            has_payment,
+        })
     }
 
     /// Proposes the end of an attempt until the applied state shows that it has ended.

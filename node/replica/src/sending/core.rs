@@ -15,6 +15,9 @@ pub(super) const UNREACHABLE: &str = "the front node is unreachable";
 /// The explanation of a first attempt that was never sent. Later attempts recognize it by its text.
 pub(super) const TOO_SLOW: &str = "the front node did not answer in time";
 
+/// The explanation of an attempt that only tracked another client's payment. Later attempts recognize it by its text.
+pub(super) const OTHER_CLIENT: &str = "another client's payment of the invoice failed on the front node";
+
 /// How long LND accepts a request's macaroon. LND's clock may be ahead of the replica's by almost this much.
 pub(super) const VALID_MS: u64 = 10_000;
 
@@ -180,10 +183,13 @@ pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<Nod
     if let Some(paying) = candidates.iter().find(|candidate| candidate.has_payment) {
         return Some(paying.node);
     }
-    let has_waited = |attempt: &Attempt| {
-        attempt.failure.as_ref().is_some_and(|failure| failure.detail == WAITED || failure.detail == TOO_SLOW)
+    let was_unsent = |attempt: &Attempt| {
+        attempt
+            .failure
+            .as_ref()
+            .is_some_and(|failure| [WAITED, TOO_SLOW, OTHER_CLIENT].contains(&&*failure.detail))
     };
-    let at = |node| failed.iter().filter(move |attempt| attempt.request.node == node && !has_waited(attempt));
+    let at = |node| failed.iter().filter(move |attempt| attempt.request.node == node && !was_unsent(attempt));
     let was_interrupted = |attempt: &Attempt| {
         attempt.failure.as_ref().is_some_and(|Failure { reason, detail }| match reason {
             FailureReason::Refused => {

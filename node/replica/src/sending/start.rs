@@ -250,13 +250,14 @@ impl Sender {
         };
         let is_unknown = matches!(started, Err(SendError::Unknown(_)));
         let is_open = reply.send(started).is_ok();
-        if let Some(mut request) = request.filter(|_| is_open && is_in_time) {
+        if let Some(request) = request.filter(|_| is_open && is_in_time) {
+            let mut attempt = request.into();
             if !is_ready {
                 let unsent = (Outcome::Failed(failure(FailureReason::Timeout, core::TOO_SLOW)), None);
                 let Some(next) = self.advance(&hash, id, unsent).await else { return };
-                request = next;
+                attempt = next;
             }
-            return self.drive(hash, request, Some(permit)).await;
+            return self.drive(hash, attempt, Some(permit)).await;
         }
         // Only this process knows that a late payment was never sent. Any other must wait for the fence.
         while is_unknown && self.open_payment(&hash, id).is_none() && deadline.elapsed() < LATE_COMMIT_WAIT {

@@ -1,13 +1,12 @@
 //! Asks the paying nodes what is needed to choose one: their record of the hash, their health and their fee.
 
 use super::core::Candidate;
-use super::nodes::{NodeRecord, NodeState, PayingNodeError, PayingNodes, STRAGGLER_TIMEOUT};
+use super::nodes::{NodeRecord, NodeState, PayingNodeError, PayingNodes, STRAGGLER_TIMEOUT, has_payment};
 use super::quotes::Destination;
 use super::{Quota, Sender};
 use futures::StreamExt as _;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::RouteFeeRequest;
 use mux_raft::machine::sending::Attempt;
 use mux_raft::types::{NodePubkey, PaymentHash};
@@ -17,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// How long a probe waits for the first answer.
+/// How long a probe waits for the first answer, and the age from which a survey repeats a lookup.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// How long a committed payment waits for a slow node, unless its own timeout is shorter.
@@ -55,7 +54,9 @@ impl Sender {
         if !shared.is_empty() {
             quota.pace_lookup().await;
         }
-        nodes.records(shared.clone(), &shared, hash, PROBE_TIMEOUT, &CancellationToken::new()).await
+        let lookups =
+            nodes.records(shared.clone(), &shared, hash, PROBE_TIMEOUT, &CancellationToken::new()).await;
+        lookups.into_iter().map(|lookup| (lookup.node, lookup.record)).collect()
     }
 
     /// Surveys the nodes for a new payment. Ends by `until`, except that every node gets [`STRAGGLER_TIMEOUT`].
@@ -76,7 +77,7 @@ impl Sender {
         destination: &Destination,
         failed: &[Attempt],
         left: Duration,
-    ) -> Option<NodePubkey> {
+    ) -> Option<Candidate> {
         let within = left.min(SLOW_NODE_TIMEOUT);
         let survey = tokio::select! {
             biased;
@@ -84,7 +85,8 @@ impl Sender {
             // If the process ended first, a payment whose request was never sent would stay in flight until its fence.
             _ = join(self.permits.closed(), sleep(PROBE_TIMEOUT)) => return None,
         };
-        destination.paths.choose(&survey.candidates, failed)
+        let node = destination.paths.choose(&survey.candidates, failed)?;
+        survey.candidates.into_iter().find(|one| one.node == node)
     }
 
     /// Waits `within` for the first node that could take the attempt, and `for_chain` for the first chain backend.
@@ -139,7 +141,7 @@ impl Sender {
             interrupted.run_until_cancelled(confirmations(checks.collect(), for_chain)),
         ));
         let known = usable.iter().map(|one| one.node).collect();
-        let (records, confirmed) = tokio::select! {
+        let (lookups, confirmed) = tokio::select! {
             biased;
             answers = &mut answers => answers,
             () = until_new_node(known, || self.takers(nodes, destination, failed)) => {
@@ -150,6 +152,7 @@ impl Sender {
         };
         let (confirmed, quotes): (Vec<_>, Vec<_>) = confirmed.into_iter().flatten().unzip();
         let _ = timeout(QUOTE_TIMEOUT, join_all(quotes.into_iter().flatten())).await;
+        let records = nodes.refresh(lookups, hash, PROBE_TIMEOUT).await;
 
         // The balances are read last, because concurrent payments may have started meanwhile.
         let states = nodes.states(self.consensus.state());
@@ -158,10 +161,9 @@ impl Sender {
         let mut survey = NodeSurvey { records, ..NodeSurvey::default() };
         for (node, record) in &survey.records {
             let Some(state) = states.iter().find(|one| one.node == *node) else { continue };
-            let payment = record.as_ref().ok().and_then(Option::as_ref);
             let candidate = Candidate {
                 node: *node,
-                has_payment: payment.is_some_and(|(payment, _)| payment.status() != PaymentStatus::Failed),
+                has_payment: has_payment(record),
                 is_confirmed: confirmed.contains(node),
                 has_balance: state.sendable_msat >= destination.amount_msat,
                 fee_msat: if is_direct(state) { Some(0) } else { nodes.quotes.fee_msat(*node, destination) },

@@ -142,7 +142,7 @@ impl Sender {
                 Some(watch) => self.check(watch, &request, is_seen),
                 None if earlier.contains(&tag) => {
                     let this = Arc::clone(self);
-                    let drive = Box::pin(async move { this.drive(hash, request, None).await });
+                    let drive = Box::pin(async move { this.drive(hash, request.into(), None).await });
                     task::spawn(self.stop.clone().run_until_cancelled_owned(drive));
                 }
                 None => drop(watches.new.insert(tag)),

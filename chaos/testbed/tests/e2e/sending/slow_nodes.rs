@@ -1,6 +1,6 @@
 //! Payments whose only usable node does not answer before they are committed.
 
-use super::{AMOUNT_MSAT, SendingCluster, assert_paid, begin, final_state};
+use super::{AMOUNT_MSAT, GetSendingStatusRequest, SendingCluster, assert_paid, begin, final_state};
 use crate::support::{ALICE, BOB, SOON, wait_until};
 use mux_proto::lndapi::lnrpc::PaymentFailureReason;
 use mux_proto::lndapi::routerrpc::{SendPaymentRequest, router_client::RouterClient};
@@ -128,7 +128,6 @@ async fn a_node_that_becomes_usable_does_not_pay_a_hash_that_another_has_reporte
     let paid = ForeignInvoice::fresh(AMOUNT_MSAT);
     pay_as_another_client(&world.cluster.lnds[ALICE], &paid).await;
     set_bob_aside(&world).await;
-    // The answer of a disabled node does not end the wait for Carol.
     world.cli(0, &["front-node", "disable", "alice"]).await;
     for at in [ALICE, CAROL] {
         freeze(&mut world.world.cluster.lnds[at]).await;
@@ -144,6 +143,58 @@ async fn a_node_that_becomes_usable_does_not_pay_a_hash_that_another_has_reporte
     for at in [ALICE, CAROL] {
         world.world.cluster.lnds[at].process.resume().unwrap();
     }
+
+    let result = final_state(updates).await;
+    assert_eq!(world.payers_of(&paid).await, ["alice"]);
+    assert_eq!(result.unwrap_err().code(), Code::AlreadyExists);
+}
+
+/// Returns a cluster in which only Bob may pay, and an invoice that another client has paid on Alice.
+async fn paid_on_disabled_alice() -> (SendingCluster, ForeignInvoice) {
+    let world = SendingCluster::start(|options| (options.replicas, options.lnd_proxies) = (1, true)).await;
+    let paid = ForeignInvoice::fresh(AMOUNT_MSAT);
+    pay_as_another_client(&world.cluster.lnds[ALICE], &paid).await;
+    world.cli(0, &["front-node", "disable", "alice"]).await;
+    (world, paid)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_returns_during_the_wait_is_asked_before_a_slow_node_pays() {
+    let (mut world, paid) = paid_on_disabled_alice().await;
+    world.world.cluster.lnds[ALICE].proxy.as_mut().unwrap().kill_all().await.unwrap();
+    freeze(&mut world.world.cluster.lnds[BOB]).await;
+    let updates = begin(world.spender(0), &paid).await.unwrap();
+
+    // By then, the lookup on Alice has failed, and is old enough to be repeated.
+    sleep(Duration::from_secs(4)).await;
+    world.world.cluster.restart_proxy(ALICE).await.unwrap();
+    let is_back = || async {
+        let status = world.spender(0).sending.get_sending_status(GetSendingStatusRequest {}).await.ok()?;
+        status.get_ref().nodes.iter().any(|node| node.alias == "alice" && node.connected).then_some(())
+    };
+    wait_until("the replica reaches Alice", is_back).await;
+    world.world.cluster.lnds[BOB].process.resume().unwrap();
+
+    let result = final_state(updates).await;
+    assert_eq!(world.payers_of(&paid).await, ["alice"]);
+    assert_eq!(result.unwrap_err().code(), Code::AlreadyExists);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_node_does_not_pay_a_hash_that_another_reported_as_paid_before_it_disconnected() {
+    let (mut world, paid) = paid_on_disabled_alice().await;
+    for at in [ALICE, BOB] {
+        freeze(&mut world.world.cluster.lnds[at]).await;
+    }
+    let updates = begin(world.spender(0), &paid).await.unwrap();
+
+    world.world.cluster.lnds[ALICE].process.resume().unwrap();
+    sleep(Duration::from_secs(2)).await;
+    world.world.cluster.lnds[ALICE].proxy.as_mut().unwrap().kill_all().await.unwrap();
+    world.world.cluster.lnds[BOB].process.resume().unwrap();
+    // Bob would pay in this time.
+    sleep(Duration::from_secs(3)).await;
+    world.world.cluster.restart_proxy(ALICE).await.unwrap();
 
     let result = final_state(updates).await;
     assert_eq!(world.payers_of(&paid).await, ["alice"]);
