@@ -1,7 +1,20 @@
-//! Outgoing payments after the cluster's time was a year ahead.
+//! Outgoing payments and time: a request that expires, and a cluster whose time was a year ahead.
 
 use super::*;
 use crate::clocks::{YEAR_MS, is_now};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits 10 s for a request to expire"]
+async fn lnd_refuses_a_request_that_arrives_after_its_expiry() {
+    let world = SendingCluster::start(|options| options.lnds = 1).await;
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    world.set_paying(SetPayingRequest { delay_before_check_ms: Some(11_000), ..Default::default() }).await;
+    let payment = send(world.spender(0), &invoice).await.unwrap();
+    assert_eq!(payment.status(), PaymentStatus::Failed, "{payment:?}");
+    let shown = world.json(0, &["payment", "show", &invoice.hash().to_string()]).await;
+    assert!(shown["attempts"][0].to_string().contains("macaroon has expired"), "{shown}");
+    assert!(world.payers_of(&invoice).await.is_empty());
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits 81 s for a fence"]
