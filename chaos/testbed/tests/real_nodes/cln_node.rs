@@ -1,13 +1,14 @@
 //! A real Core Lightning process and its RPC client.
 
-use super::{Backend, Peer, chain::Chain, free_ports, wait_until};
-use mux_testbed::cluster::{Executable, Process};
+use super::{Backend, Peer, TIMEOUT, chain::Chain, free_ports, wait_until};
+use mux_testbed::cluster::{Executable, Process, until};
 use muxd::cln::frames::{FrameReader, frame};
 use serde_json::{Value, json};
 use std::{
     ffi::OsString,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 use tokio::{io::AsyncWriteExt as _, net::UnixStream};
 
@@ -94,7 +95,7 @@ impl Cln {
         let process = Process::start(name, &executable, &arguments, &base).unwrap();
         let client = ClnClient(dir.join("lightning-rpc"));
         let mut cln = Self { peer, client, process, dir, executable, arguments };
-        let info = cln.wait_info(|_| true).await;
+        let info = cln.wait_info().await;
         wait_until("CLN accepts peers", || async { tokio::net::TcpStream::connect(peers).await.ok() }).await;
         backend.release.check(info["version"].as_str().unwrap()).unwrap();
         cln.peer.pubkey = info["id"].as_str().unwrap().to_owned();
@@ -108,7 +109,7 @@ impl Cln {
         }
         let logs = self.dir.parent().unwrap();
         self.process = Process::start(self.name, &self.executable, &self.arguments, logs).unwrap();
-        self.wait_info(|_| true).await;
+        self.wait_info().await;
     }
 
     /// Returns a new address of this node's wallet.
@@ -125,17 +126,20 @@ impl Cln {
     }
 
     pub async fn follow(&self, chain: &Chain) {
-        let (tip, mut reached) = (chain.height().await.unwrap(), 0);
-        // A busy machine scans about one block per second, so the timeout applies to each step.
-        while reached < tip {
-            let info = self.wait_info(|info| info["blockheight"].as_u64() > Some(reached)).await;
-            reached = info["blockheight"].as_u64().unwrap();
-        }
+        let tip = chain.height().await.unwrap();
+        let behind = tip.saturating_sub(self.wait_info().await["blockheight"].as_u64().unwrap());
+        // CLN reports a new height only after it has scanned all blocks, and a busy machine scans about one per second.
+        let within = TIMEOUT + Duration::from_secs(behind);
+        let has_tip = || async { self.info().await.filter(|info| info["blockheight"].as_u64() >= Some(tip)) };
+        until(&format!("{} has block {tip}", self.name), within, has_tip).await.unwrap();
     }
 
-    async fn wait_info(&self, fits: impl Fn(&Value) -> bool) -> Value {
-        let info = || async { self.client.try_call("getinfo", json!({})).await.ok().filter(&fits) };
-        wait_until(&format!("{} is ready", self.name), info).await
+    async fn info(&self) -> Option<Value> {
+        self.client.try_call("getinfo", json!({})).await.ok()
+    }
+
+    async fn wait_info(&self) -> Value {
+        wait_until(&format!("{} is ready", self.name), || self.info()).await
     }
 
     /// Waits until the node has this many active channels.
