@@ -25,10 +25,12 @@
 //! * `level10` (0.7.0): a part that goes on chain leaves an incomplete set.
 //! * `level11` (0.7.0): outgoing payments and budgets, and the parts of invoices with their custom records.
 //! * `level12` (0.8.0): recovery from receipts. `machine_rules/recovery.rs` reads `receipts.bin` and `recovered.bin`.
+//! * `level13` (0.9.0): tagged extensions, the definition and the ledger. The last entries of `replica.bin` are only in
+//!   `log/ahead`.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with
-//! `cargo test -p mux-raft --test log_fixtures write -- --ignored`,
+//! `MUX_WRITE_FIXTURES=1 cargo test -p mux-raft --test log_fixtures write`,
 //! review them, and add the level to `LEVELS`. After the release the files are frozen: a failing test means that the
 //! format has changed.
 
@@ -67,13 +69,14 @@ use mux_raft::machine::model::{
 use mux_raft::machine::{
     Command, DeadLetter, DeliveryCursor, Envelope, LogPosition, RequestId, State, level,
 };
+use mux_raft::store::{EngineError, OpenEngine as _, SledEngine, StoreOwner};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, StoreId};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The feature levels that have fixtures.
-const LEVELS: [u16; 12] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
+const LEVELS: [u16; 13] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13];
 /// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 
@@ -385,6 +388,17 @@ fn goes_on_alike(old: u16) {
     assert!(replayed.state == restored.state);
     assert_eq!(replayed.state.feature_level(), COMMAND_FORMAT);
     assert!(replayed.state.archive_tip().next > 0, "finished invoices leave memory at the new level");
+}
+
+/// Shows that the next test reads the write-ahead file.
+#[test]
+fn the_raft_log_of_level_13_is_incomplete_without_its_write_ahead_file() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack(&directory(13).join("replica.bin"), dir.path());
+    let (log, owner) = (dir.path().join("log"), StoreOwner { cluster_id: CLUSTER, replica: 1 });
+    let length = std::fs::read(log.join("ahead")).unwrap().len();
+    std::fs::write(log.join("ahead"), vec![0; length]).unwrap();
+    assert!(matches!(SledEngine::opener().open(&log, owner), Err(EngineError::Damaged(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,19 +28,25 @@ const MARK_EVERY: u64 = 25;
 /// The number of commands committed to the fixture's data directory. Enough for the replica to take snapshots.
 const COMMANDS: usize = 150;
 
-/// Run this by name when a level is complete: `cargo test -p mux-raft --test log_fixtures write -- --ignored`.
+/// Without `MUX_WRITE_FIXTURES`, the files go to a temporary directory, which keeps this code working until a release.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "overwrites the fixtures of the current level"]
 async fn write_the_fixtures_of_the_current_level() {
-    let dir = directory(COMMAND_FORMAT);
+    let (temporary, is_kept) =
+        (tempfile::tempdir().unwrap(), std::env::var_os("MUX_WRITE_FIXTURES").is_some());
+    assert!(
+        !is_kept || !crate::LEVELS.contains(&COMMAND_FORMAT),
+        "the fixtures of a level in `LEVELS` are frozen"
+    );
+    let dir = if is_kept { directory(COMMAND_FORMAT) } else { temporary.path().to_owned() };
     std::fs::create_dir_all(&dir).unwrap();
     let machine = history();
     write_log(&dir.join("log.bin"), &machine.log);
     write_marks(&dir.join("marks.txt"), &machine.marks);
     std::fs::write(dir.join("snapshot.bin"), machine.state.encode_snapshot()).unwrap();
-    let commands: Vec<Command> = machine.commands().take(COMMANDS).collect();
-    data_directory(&dir, commands).await;
-    crate::voided::write_missing(&[COMMAND_FORMAT]);
+    // A running replica refuses to confirm a time that its clock does not show.
+    let commands = machine.commands().filter(|command| !matches!(command, Command::Clock(_)));
+    data_directory(&dir, commands.take(COMMANDS).collect()).await;
+    crate::voided::write(&dir, machine);
 }
 
 /// Generates a history from a fixed seed, with the current level's commands in the middle. The history changes only if

@@ -1,14 +1,15 @@
 //! Calls any RPC by its name, over gRPC, with messages in the JSON format of the REST API.
 
-use crate::support::SOON;
+use crate::support::{SOON, wait_until};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mux_testbed::cluster::Cluster;
+use mux_testbed::lndsim::payee::ForeignInvoice;
 use muxd_common::rest::json::{HtmlEscaping, MessageDescriptors};
 use muxd_common::rest::read::read;
 use prost::Message as _;
 use prost_reflect::prost_types::FileDescriptorSet;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::LazyLock;
 use tokio::time::timeout;
@@ -84,6 +85,19 @@ impl JsonClient {
     pub(crate) async fn call(&self, rpc: &str, request: Value) -> Value {
         let call = self.expect(rpc, request, "{\"").await;
         serde_json::from_str(&call.messages[0]).unwrap()
+    }
+
+    /// Pays a new invoice of a node outside the cluster, once the replica reaches its paying nodes.
+    pub(crate) async fn pay_out(&self) {
+        wait_until("the replica reaches its paying nodes", || async {
+            let status = self.call("mux.v1.SendingService/GetSendingStatus", json!({})).await;
+            status["nodes"].as_array()?.iter().all(|node| node["connected"] == true).then_some(())
+        })
+        .await;
+        let payout = ForeignInvoice::fresh(100_000).encode();
+        let request = json!({ "payment_request": payout, "fee_limit_sat": 5, "no_inflight_updates": true });
+        let paid = self.call("routerrpc.Router/SendPaymentV2", request).await;
+        assert_eq!(paid["status"], "SUCCEEDED", "{paid}");
     }
 
     /// Makes a call, and asserts that a message or the status contains `part`.

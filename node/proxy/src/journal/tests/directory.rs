@@ -1,6 +1,8 @@
 //! Journals in real directories.
 
 use super::*;
+use crate::fence::Fence;
+use muxd_front_node::Generation;
 use std::fs;
 use std::path::Path;
 
@@ -37,6 +39,38 @@ async fn the_first_format_is_read_and_written_byte_for_byte() {
     for name in disk.list().unwrap().keys() {
         assert_eq!(disk.read(name).unwrap(), fs::read(fixture.join(name)).unwrap(), "{name}");
     }
+}
+
+/// `released_files.rs` in the end-to-end tests restores the same fixture.
+#[tokio::test(start_paused = true)]
+async fn a_proxy_continues_the_journal_the_log_copy_and_the_fence_of_version_0_9() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/0.9.0/alice");
+    let copy_of = |name: &str| {
+        let copy = tempfile::tempdir().unwrap();
+        let entries = fs::read_dir(fixture.join(name)).unwrap().map(Result::unwrap);
+        for file in entries.filter(|entry| entry.path().is_file()) {
+            fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+        }
+        copy
+    };
+    for name in [".", log_copy::DIRECTORY] {
+        let (records, written) = read_copy(&fixture.join(name)).unwrap();
+        let mut times: Vec<_> = records.iter().map(|record| record.time_ms).collect();
+        let (copy, next_ms) = (copy_of(name), times.iter().max().unwrap() + 1);
+        let proxy = start(copy.path());
+        assert_eq!(proxy.status().await.cursor, written.cursor, "{name}");
+        proxy.write(next_ms).await;
+        times.push(next_ms);
+        assert_eq!(proxy.read(0).await, times, "{name}");
+        assert!(proxy.gaps().await.iter().all(|(kind, _)| *kind != Kind::Damaged), "{name}");
+    }
+
+    let copy = copy_of("fence");
+    let stored = fs::read_to_string(copy.path().join("generations")).unwrap();
+    let restored = Generation::parse(stored.trim()).unwrap();
+    let original = Generation { token: Default::default(), ..restored };
+    let fence = Fence::in_directory(copy.path().into(), true);
+    assert_eq!([original, restored].map(|caller| fence.admit(Some(caller)).is_ok()), [false, true]);
 }
 
 #[test]
