@@ -1,7 +1,7 @@
 //! Rolling restarts and rolling upgrades while payments continue.
 
 mod applications;
-mod from_0_8;
+mod releases;
 
 use crate::support::{ALICE, BOB, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments, wait_until};
 use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};

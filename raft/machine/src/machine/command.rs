@@ -27,7 +27,7 @@ use std::fmt;
 
 /// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
 /// replica.
-pub const COMMAND_FORMAT: u16 = 13;
+pub const COMMAND_FORMAT: u16 = 14;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! A rolling upgrade from 0.8.0, while an application receives and pays.
+//! Rolling upgrades from the programs of 0.8.0 and 0.9.0, while an application receives and pays.
 
 use super::{SOME, end, follows, rises_to};
 use crate::applications::json_client::{JsonClient, text};
@@ -8,7 +8,6 @@ use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{Executable, Replica, StartOptions};
-use mux_testbed::lndsim::payee::ForeignInvoice;
 use mux_testbed::payer::PaymentPlan;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -16,11 +15,40 @@ use std::time::Instant;
 
 const ADD_INVOICE: &str = "mux.v1.InvoiceService/AddInvoice";
 
+/// Defines the tests for the release whose programs are in the directory `$variable`, and whose feature level is `$level`.
+macro_rules! tests_of_release {
+    ($module:ident, $variable:literal, $level:literal) => {
+        mod $module {
+            fn programs() -> std::path::PathBuf {
+                std::env::var_os($variable).expect(concat!("set ", $variable)).into()
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs the muxd and demo of that release"]
+            async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxies() {
+                Box::pin(super::upgrade_under_payments(programs(), $level)).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs the muxd and demo of that release"]
+            async fn replicas_of_the_previous_release_are_fenced() {
+                Box::pin(super::fence_old_replicas(programs(), $level)).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs the muxd and demo of that release"]
+            async fn a_cluster_with_the_previous_release_elects_transfers_and_installs_snapshots() {
+                Box::pin(super::mix_versions(programs())).await;
+            }
+        }
+    };
+}
+
+tests_of_release!(from_0_8, "MUX_TEST_PROGRAMS_0_8", 12);
+tests_of_release!(from_0_9, "MUX_TEST_PROGRAMS_0_9", 13);
+
 /// Alice's proxy is upgraded while the replicas are old, and Bob's after them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a directory with the muxd and demo of version 0.8.0 in MUX_TEST_PROGRAMS_0_8"]
-async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxies() {
-    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_8").expect("set MUX_TEST_PROGRAMS_0_8"));
+async fn upgrade_under_payments(old: PathBuf, level: u16) {
     let mut world = Box::pin(TestCluster::start(|options| {
         options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
         (options.lnd_proxies, options.paying_nodes) = (true, true);
@@ -40,7 +68,7 @@ async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxie
         world.cluster.lnds[lnd].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
     };
     world.cluster.wait_ready(SOON).await.unwrap();
-    rises_to(&world, 12).await;
+    rises_to(&world, level).await;
     let shop = add_shop(&world).await;
     let order = json!({ "amount_msat": 50_000, "idempotency_key": "order-1" });
     let ordered = shop.call(ADD_INVOICE, order.clone()).await;
@@ -58,7 +86,7 @@ async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxie
         for through in 0..3 {
             receive_and_pay(&world, &shop.at_replica(&world.cluster, through), &order, &ordered).await;
         }
-        if at == 0 {
+        if at == 0 && level == 12 {
             let off = world.json(0, &["status"]).await["disabled_guarantees"].to_string();
             assert!(off.contains("feature level 12"), "{off}");
             let dir = world.cluster.dir().join("cluster");
@@ -73,7 +101,7 @@ async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxie
     upgrade_proxy(&mut world, BOB).await;
     load.wait_for_more(SOME).await;
     load.stop().await;
-    Box::pin(roll_back_too_late(&mut world, old.join("muxd"))).await;
+    Box::pin(roll_back_too_late(&mut world, old.join("muxd"), level)).await;
     receive_and_pay(&world, &shop.at_replica(&world.cluster, 2), &order, &ordered).await;
     world.pay_settled(PaymentPlan::new("ordered", text(&ordered["payment_request"]), 1)).await;
     world.settle_hold(&preimage, held).await;
@@ -82,8 +110,11 @@ async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxie
 
 /// If version 0.8.0 got past the Raft log, it would miss the entries in the write-ahead file, and mark the archive as
 /// damaged for good.
-async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf) {
-    world.step("version 0.8.0 refuses a replica's data at level 13, and this version starts with it again");
+async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf, level: u16) {
+    world.step(
+        "the old version refuses a replica's data at the new level, and this version starts with it again",
+    );
+    let cause = if level == 12 { "unknown store format 2" } else { "upgrade this replica" };
     for is_killed in [true, false] {
         if is_killed {
             world.cluster.replicas[2].process.kill().await.unwrap();
@@ -95,7 +126,7 @@ async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf) {
         world.cluster.restart_replica(2).unwrap();
         let status = world.cluster.replicas[2].process.ended(SOON).await.unwrap();
         let log = world.log(2).split_off(logged);
-        assert_eq!((status.code(), log.contains("unknown store format 2")), (Some(70), true), "{log}");
+        assert_eq!((status.code(), log.contains(cause)), (Some(70), true), "{log}");
         // The others would reject the replica if it had lost an entry that it acknowledged.
         world.cluster.replicas[2].start_as = StartOptions::default();
         world.cluster.restart_replica(2).unwrap();
@@ -116,27 +147,16 @@ async fn receive_and_pay(world: &TestCluster, shop: &JsonClient, order: &Value, 
     assert_eq!(shop.call(ADD_INVOICE, order.clone()).await["hash"], ordered["hash"]);
     let invoice = shop.call(ADD_INVOICE, json!({ "amount_msat": 50_000 })).await;
     world.pay_settled(PaymentPlan::new("owned", text(&invoice["payment_request"]), 1)).await;
-    wait_until("the replica reaches its paying nodes", || async {
-        let status = shop.call("mux.v1.SendingService/GetSendingStatus", json!({})).await;
-        status["nodes"].as_array()?.iter().all(|node| node["connected"] == true).then_some(())
-    })
-    .await;
-    let payout = ForeignInvoice::fresh(100_000).encode();
-    let request = json!({ "payment_request": payout, "fee_limit_sat": 5, "no_inflight_updates": true });
-    let paid = shop.call("routerrpc.Router/SendPaymentV2", request).await;
-    assert_eq!(paid["status"], "SUCCEEDED", "{paid}");
+    shop.pay_out().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a directory with the muxd and demo of version 0.8.0 in MUX_TEST_PROGRAMS_0_8"]
-async fn replicas_of_the_previous_release_are_fenced() {
-    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_8").expect("set MUX_TEST_PROGRAMS_0_8"));
+async fn fence_old_replicas(old: PathBuf, level: u16) {
     let mut world = Box::pin(TestCluster::start(|options| {
         options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
         options.lnd_proxies = true;
     }))
     .await;
-    rises_to(&world, 12).await;
+    rises_to(&world, level).await;
     let backup = world.covering_backup().await;
     let refused = world.cluster.restore_from_file(&backup, &[]).await.unwrap();
     assert!(refused.code == Some(64) && refused.err.contains("still running"), "{refused:?}");
@@ -155,11 +175,8 @@ async fn replicas_of_the_previous_release_are_fenced() {
     world.check_ledger().await;
 }
 
-/// Replicas 1 and 3 run this version, and the others 0.8.0, which has another version of openraft.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a directory with the muxd and demo of version 0.8.0 in MUX_TEST_PROGRAMS_0_8"]
-async fn a_cluster_with_the_previous_release_elects_transfers_and_installs_snapshots_in_both_directions() {
-    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_8").expect("set MUX_TEST_PROGRAMS_0_8"));
+/// Replicas 1 and 3 run this version, and the others the old one, which can have another version of openraft.
+async fn mix_versions(old: PathBuf) {
     let mut world = Box::pin(TestCluster::start(|options| {
         options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
         options.replicas = 5;
