@@ -121,3 +121,20 @@ fn a_fenced_settle_that_lnd_reports_before_its_receipt_raises_no_alarm_and_is_fi
         assert!(new.alarms.is_empty() && new.state.restore_gaps().is_empty(), "{:?}", new.alarms);
     }
 }
+
+#[test]
+fn a_late_receipt_removes_the_settle_intent_of_the_invoice_that_it_replaces() {
+    let mut old = raised(2);
+    old.add_waiting(1);
+    old.hold(1, hold_part(1, 1, 1000));
+    let (mut new, _) = Restore { takeover: Some(takeover()), ..Restore::backup_of(&old) }.start_unconnected();
+    // A backup differs from the state only in the settle intents.
+    let has_intent = |new: &MachineHarness| new.state.for_backup() != new.state;
+    new.settle_with(1, None, Some(preimage(1)), true);
+    assert!(has_intent(&new));
+
+    old.settle_with(1, None, Some(preimage(1)), false);
+    let receipt = Box::new(cell(&old).find_receipt(&hash(1)).unwrap().unwrap());
+    new.run(Command::Recovery(RecoveryCommand::AddReceipt { receipt, are_numbers_free: true }));
+    assert_eq!((new.state_of(1), has_intent(&new)), (InvoiceState::Settling, false));
+}

@@ -85,6 +85,9 @@ impl State {
         }
         self.records().take_invoice(&later.hash);
         self.parts.remove(&later.hash);
+        if self.feature_level() >= level::SUPERSEDED_INTENTS {
+            self.core.intents.remove(&later.hash);
+        }
     }
 
     fn install_htlc(&mut self, mut htlc: Htlc, invoice: &Invoice) {
