@@ -43,5 +43,7 @@ pub mod store;
 pub mod testing;
 pub mod trace;
 
+#[doc(hidden)]
+pub use mux_machine::invariants;
 pub use mux_machine::{machine, mutant, types};
 pub use mux_raft_io::text_file;

@@ -77,6 +77,7 @@ impl MessagePath {
     /// Builds a path along `peers`, which must not be empty. `reader` decrypts what arrives at the last peer. Also
     /// returns the path key that arrives there.
     pub(crate) fn along(session: &SecretKey, peers: &[PublicKey], reader: &PublicKey) -> (Self, PublicKey) {
+        debug_assert!(!peers.is_empty());
         let mut hops = relay_hops(peers, None);
         hops.push((*reader, Vec::new()));
         let blinded = blind(session, &hops);

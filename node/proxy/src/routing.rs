@@ -11,17 +11,20 @@
 //! * `failure_guard` withholds failures that would end LND's stream.
 //! * `cluster` selects the active replica.
 //! * `validation` checks a response against its HTLC.
+//! * `invariants` states what holds between events.
 
 mod cluster;
 mod failure_guard;
 mod firewall;
 mod interceptors;
+mod invariants;
 mod replays;
 #[cfg(test)]
 mod tests;
 mod validation;
 
 use failure_guard::HarmfulFailDetector;
+use mux_machine::invariants::{are_due, precondition};
 use mux_machine::mutant::{Mutant, planted};
 use muxd_firewall::Firewall;
 use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker};
@@ -158,6 +161,7 @@ impl HtlcRouter {
 
     /// Sets the node's behaviour. Call this before a stream opens.
     pub(super) fn set_backend(&mut self, backend: BackendProperties) {
+        precondition!(self.htlcs.is_empty(), "the previous stream has not ended");
         (self.backend, self.tracker) = (backend, NewHtlcTracker::new(backend.order));
     }
 
@@ -165,7 +169,11 @@ impl HtlcRouter {
         self.has_cluster
     }
 
+    /// Returns the outputs. The caller takes them after each event, so this marks the end of a step.
     pub(super) fn take_outputs(&mut self) -> Vec<RouterOutput> {
+        if are_due(self.htlcs.len()) {
+            self.check_invariants();
+        }
         std::mem::take(&mut self.outputs)
     }
 

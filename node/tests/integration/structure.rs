@@ -97,3 +97,15 @@ fn the_state_machine_and_the_proxy_depend_on_neither_consensus_nor_storage() {
     assert_eq!([uses("mux-machine"), uses("mux-raft")], [[false; 4], [true; 4]]);
     assert_eq!(["muxd-lightning", "muxd-firewall", "muxd-proxy"].map(uses), [[true, false, false, false]; 3]);
 }
+
+/// A broken invariant must not stop a released program.
+#[test]
+fn only_the_simulation_enables_the_checks_of_invariants() {
+    let files = ["raft", "node"].into_iter().flat_map(|dir| sources(&repository().join(dir)));
+    let enables = |path: &PathBuf| {
+        let source = fs::read_to_string(path).unwrap_or_default();
+        let is_call = |line: &str| line.contains("enable()") && !line.contains("pub fn ");
+        !path.ends_with("structure.rs") && source.contains("invariants::") && source.lines().any(is_call)
+    };
+    assert_eq!(files.filter(enables).collect::<Vec<_>>(), Vec::<PathBuf>::new());
+}

@@ -8,6 +8,7 @@
 //! * [`reply`]: the results of applying a command.
 //! * [`model`]: the records that make up the state.
 //! * [`state`]: the state and its accessors. [`apply`]: the only code path that changes the state.
+//!   `invariants`: what holds after each entry.
 //! * [`gate`]: the preconditions for settling a complete HTLC set.
 //! * [`archive`]: the archive's record types, and the lookups that the state machine needs.
 //! * [`level`]: feature levels, which let old and new versions share a Raft log.
@@ -65,6 +66,7 @@ pub mod gate;
 mod handlers;
 mod heights;
 mod index;
+mod invariants;
 #[doc(hidden)]
 pub mod ledger;
 pub mod level;

@@ -2,6 +2,7 @@ use super::SeedProcess;
 use crate::sim::swarm::RunConfig;
 use crate::sim::world::{Disaster, RunOutcome, World};
 use crate::sim::{entropy, panics, random};
+use mux_raft::mutant::{Mutant, planted};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
@@ -31,6 +32,10 @@ pub(super) fn run(process: SeedProcess) -> ExitCode {
         tracing_subscriber::fmt().with_env_filter(filter).without_time().with_writer(std::io::stderr).init();
     }
     panics::keep();
+    // A mutant must show that the checks of the guarantees can fail, so no assertion may end its run first.
+    if !Mutant::ALL.iter().copied().any(planted) {
+        mux_raft::invariants::enable();
+    }
     // Use a new thread, which has not requested any randomness yet.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         entropy::seed_thread(random::seed_of(process.seed, "operating system"));

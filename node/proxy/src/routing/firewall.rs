@@ -1,6 +1,7 @@
 //! Applies the firewall to new forwards, after the interceptors: an HTLC that one of them settles is not a forward.
 
 use super::{HtlcId, HtlcRouter, HtlcStage};
+use mux_machine::invariants::precondition;
 use mux_machine::types::NodePubkey;
 use muxd_firewall::{Decision, Firewall, ForwardRequest, Release};
 use muxd_front_node::ForwardRefusal;
@@ -27,6 +28,7 @@ impl HtlcRouter {
 
     /// Resumes, queues or fails an HTLC that is certainly new.
     pub(super) fn forward(&mut self, now: Duration, key: HtlcId, changes: HtlcChanges) {
+        precondition!(self.is_new(key), "{key:?} may be a replay, which LND would forward again");
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
         let request = &htlc.request;
         let forward = ForwardRequest {

@@ -567,3 +567,14 @@ fn on_cln_a_shuffled_burst_is_failed_back_without_replicas_unless_it_predates_th
     rig.list(&[1, 2, 3, 4], &[]);
     assert_eq!(rig.pass(FAIL_BACK_AFTER / 2), [2, 3, 4].map(|id| Lnd(id, ActionKind::Fail)));
 }
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "cannot be in the stage")]
+fn waiting_for_a_disconnected_interceptor_breaks_an_invariant() {
+    let mut rig = RouterFixture::up();
+    let opener = rig.connect(OPENER);
+    rig.deliver(foreign(1));
+    rig.router.clients.remove(&opener);
+    rig.sent();
+}

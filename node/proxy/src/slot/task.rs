@@ -155,7 +155,26 @@ impl SlotTask {
                 }
             }
             self.send(up.as_ref().map(|up| &up.stream.answers));
+            if mux_machine::invariants::are_enabled() {
+                self.check_invariants(up.as_ref());
+            }
         }
+    }
+
+    /// Panics if an invariant is broken. The router checks its own.
+    fn check_invariants(&self, up: Option<&LndConnection>) {
+        assert!(
+            self.router.client_ids().eq(self.clients.keys()),
+            "the router knows exactly the open streams"
+        );
+        let mut replicas = self.clients.keys().filter(|client| self.router.is_of_cluster(**client));
+        assert!(replicas.all(|client| self.callers.contains_key(client)), "the fence covers every replica");
+        assert_eq!(self.lnd.read().is_some(), up.is_some(), "calls use the connection of the stream");
+        assert!(up.is_some() || self.router.held_htlcs() == 0, "no HTLC outlasts LND's stream");
+        assert!(
+            up.is_some_and(|up| up.stream.held) || self.clients.is_empty(),
+            "no client outlasts the slot"
+        );
     }
 
     fn now(&self) -> Duration {

@@ -4,7 +4,7 @@
 //! applied, a proposal completed, time passed) together with the applied state, and queues [`LinkOutput`]s.
 //! *Our* HTLCs are those for the virtual node; all others are *forwards*.
 //!
-//! Tests cover each of these invariants:
+//! Tests cover each of these rules, and `invariants` asserts those that one link can see:
 //!
 //! * Each delivery on a stream gets at most one response. A circuit key that is not outstanding on the stream gets
 //!   none.
@@ -25,6 +25,7 @@ mod disk_space;
 mod finals;
 mod htlc_proposals;
 mod intercepted;
+mod invariants;
 mod output;
 mod refusals;
 mod rescue;
@@ -146,7 +147,12 @@ impl LinkCore {
         }
     }
 
+    /// Returns the next output. The caller takes all of them after each event, so `None` marks the end of a step.
     pub(crate) fn next_output(&mut self) -> Option<LinkOutput> {
+        let unverified = self.stream.as_ref().map_or(0, |stream| stream.unverified.len());
+        if self.outputs.is_empty() && mux_raft::invariants::are_due(self.held().saturating_add(unverified)) {
+            self.check_invariants();
+        }
         self.outputs.pop_front()
     }
 

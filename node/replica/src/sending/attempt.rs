@@ -11,6 +11,7 @@ use super::{RETRY_PAUSE, Sender, blinded_hops};
 use crate::macaroon::expiry_caveat;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_raft::invariants::{self, precondition};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{
     AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, SendingCommand,
@@ -128,6 +129,10 @@ impl Sender {
     pub(super) fn open_payment(&self, hash: &PaymentHash, tag: AttemptTag) -> Option<OutgoingPayment> {
         self.read(|state| {
             let payment = state.payment_in_flight(hash)?;
+            // Each step of a payment begins here.
+            if invariants::are_enabled() {
+                core::check_invariants(payment);
+            }
             (payment.open_attempt()?.request.tag == tag).then(|| payment.clone())
         })
     }
@@ -249,6 +254,7 @@ impl AttemptTracker<'_> {
     /// Sends the request, and returns the outcome if the call itself proves it. The permit is kept for as long as the
     /// payment depends on this process.
     async fn send(&mut self, permit: SendPermit) -> Option<Outcome> {
+        precondition!(self.fate == RequestDelivery::Pending, "a refused or fenced request is never sent");
         let payment = self.sender.open_payment(&self.hash, self.request.tag)?;
         let refused = |why: &str| failure(FailureReason::Refused, why);
         let prepare = async {

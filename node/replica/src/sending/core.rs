@@ -1,6 +1,7 @@
 //! The pure rules of sending: when an attempt has ended, and where to try next.
 
 use super::queue::{RESTRICTED, WAITED};
+use mux_raft::invariants::precondition;
 use mux_raft::machine::sending::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, Success,
 };
@@ -43,6 +44,7 @@ pub(super) fn plan(node: NodePubkey, tag: AttemptTag, now_ms: u64, left_ms: u64)
 
 /// Returns a request's gRPC deadline. LND starts it before it checks the macaroon, and checks it before each HTLC.
 pub(super) fn deadline(request: &AttemptRequest) -> Duration {
+    precondition!(!is_adopted(request), "an adopted request is never sent again");
     Duration::from_secs(request.timeout_s.into()) + Duration::from_millis(REPORT_MS)
 }
 
@@ -204,6 +206,35 @@ pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<Nod
         (!one.is_confirmed, at(one.node).count(), cost)
     });
     best.map(|candidate| candidate.node)
+}
+
+/// Panics unless the attempts of a payment in flight follow the rules above.
+pub(super) fn check_invariants(payment: &OutgoingPayment) {
+    for (at, Attempt { request, .. }) in payment.attempts.iter().enumerate() {
+        if is_adopted(request) {
+            continue;
+        }
+        let deadline_ms =
+            request.expires_at_ms.saturating_add(u64::from(request.timeout_s) * 1_000 + REPORT_MS);
+        let is_fenced = request.timeout_s <= TIMEOUT_S_MAX && request.fence_ms > deadline_ms;
+        assert!(is_fenced, "no HTLC leaves after the fence: {request:?}");
+        let earlier = &payment.attempts[..at];
+        let is_new = earlier.iter().all(|attempt| attempt.request.tag != request.tag);
+        assert!(is_new, "a tag identifies one attempt in LND's record: {payment:?}");
+        // `Error` also stands for the failure of one blinded path.
+        let may_follow = |Failure { reason, .. }: &Failure| match reason {
+            FailureReason::IncorrectDetails | FailureReason::OverBudget | FailureReason::Resolved => false,
+            FailureReason::Fenced => at > 1,
+            _ => true,
+        };
+        let follows = earlier.last().is_none_or(|attempt| attempt.failure.as_ref().is_some_and(may_follow));
+        assert!(follows, "no attempt follows a failure that the caller may know of: {payment:?}");
+    }
+}
+
+/// Returns whether the cluster before a restore sent this request, whose times are therefore unknown.
+const fn is_adopted(request: &AttemptRequest) -> bool {
+    request.timeout_s == 0
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::model::{Event, FrontNodeExtra, FrontNodeMode, GAP_GRACE_MS, GAP_MS, S
 use super::ownership::Ownership;
 use super::reply::{Alarm, ApplyOutcome, Rejection, Reply, invalid};
 use super::state::{LogPosition, State};
+use crate::invariants;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::BTreeSet;
@@ -145,6 +146,9 @@ impl State {
         }
         self.count_disk_use(entry, &step);
         self.extend_chain_hash(reply.as_ref(), &step.emitted);
+        if invariants::are_due(self.checked_records()) {
+            self.check_invariants();
+        }
         let nodes = step.nodes.into_iter().collect();
         let ApplyEffects { events, emitted: changes, alarms, archived, .. } = step;
         Ok(ApplyOutcome { reply, nodes, events, changes, alarms, archived })

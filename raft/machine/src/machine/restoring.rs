@@ -22,6 +22,7 @@ use super::level;
 use super::model::{EventKind, Htlc, Invoice, InvoiceState, Verdict};
 use super::state::{LogPosition, State};
 use super::stores::ReplicaStoreRegistry;
+use crate::invariants::precondition;
 use crate::types::{CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -172,6 +173,7 @@ impl State {
     }
 
     fn void(&mut self, step: &mut ApplyEffects, open: &[PaymentHash]) {
+        precondition!(self.extended.restored.is_some(), "only a restore voids invoices");
         if open.is_empty() {
             return;
         }

@@ -5,6 +5,7 @@
 //! when it calls them. The leader then writes the new address to the Raft log.
 
 use super::{ChangeOutcome, Membership, PAUSE, bounded};
+use crate::invariants::precondition;
 use crate::members::not_there;
 use crate::replica::peer_status::status_at;
 use crate::types::ReplicaId;
@@ -136,6 +137,7 @@ impl Membership {
         address: &str,
         patience: Duration,
     ) -> Result<(), ChangeOutcome> {
+        precondition!(self.changing.try_lock().is_err(), "the membership change lock is not held");
         let deadline = Instant::now() + patience;
         while let Err(status) = status_at(&self.local, id, address).await {
             if Instant::now() >= deadline {

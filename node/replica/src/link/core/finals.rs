@@ -58,6 +58,10 @@ impl ResolutionQueue {
         }
     }
 
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &HtlcId> {
+        self.due.iter().filter(|(_, due)| due.in_flight).map(|(htlc, _)| htlc)
+    }
+
     /// Records that the `OfferHtlcs` proposal for these HTLCs has an unknown outcome.
     pub(super) fn may_commit_late(&mut self, htlcs: &[HtlcId]) {
         self.late.extend(htlcs);

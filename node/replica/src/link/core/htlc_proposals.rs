@@ -15,7 +15,7 @@ use muxd_lightning::screen::is_on_chain;
 
 /// Maximum number of `OfferHtlcs` proposals in flight. Several can be in flight safely, because they are idempotent and
 /// may commit in any order. An HTLC's resolution is proposed only after its `OfferHtlcs` proposal completes.
-const HTLC_BATCHES_MAX: usize = 4;
+pub(super) const HTLC_BATCHES_MAX: usize = 4;
 
 /// Maximum number of HTLCs in all `OfferHtlcs` proposals in flight.
 pub(super) const HTLCS_IN_FLIGHT_MAX: usize = HTLC_BATCHES_MAX * HTLCS_PER_ENTRY_MAX;
@@ -79,7 +79,7 @@ impl LinkCore {
         }
     }
 
-    fn htlc_batches(&self) -> usize {
+    pub(super) fn htlc_batches(&self) -> usize {
         self.proposals.values().filter(|pending| matches!(pending, PendingProposal::Htlcs { .. })).count()
     }
 

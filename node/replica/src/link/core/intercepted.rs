@@ -6,6 +6,7 @@ use super::stream::{HtlcStage, OutstandingHtlc};
 use super::verification::StaleHtlcAction;
 use super::{HtlcId, HtlcResponse, LinkCore, LinkOutput, MonotonicMs, ResponseAction};
 use crate::link::spans;
+use mux_raft::invariants::precondition;
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FailReason, Htlc, InvoiceKind, TemporaryCause, Verdict};
 use mux_raft::machine::parts::CustomRecords;
@@ -266,6 +267,7 @@ impl LinkCore {
     /// Responds to an intercepted HTLC, at most once. If LND has already resolved it, the response may be postponed or
     /// dropped.
     pub(super) fn answer(&mut self, htlc: HtlcId, action: ResponseAction, state: &State, now: MonotonicMs) {
+        precondition!(self.may_answer(htlc, &action, state), "{htlc:?} must not get the response {action:?}");
         let entry = self.stream.as_ref().and_then(|stream| stream.outstanding.get(&htlc));
         let stale = entry.filter(|entry| entry.is_gone);
         match stale.map(|entry| self.stale_action(htlc, &entry.request, state)) {

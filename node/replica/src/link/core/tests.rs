@@ -475,3 +475,25 @@ fn unknown() -> ProposeError {
 fn unavailable() -> ProposeError {
     ProposeError::Unavailable("test".into())
 }
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "cannot be Proposed")]
+fn losing_a_proposal_breaks_an_invariant() {
+    let mut rig = CoreFixture::up();
+    rig.keep_proposals = true;
+    rig.deliver(request(1, 0, 1_000));
+    rig.core.proposals.clear();
+    rig.run();
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "must not get the response")]
+fn failing_a_proposed_htlc_without_a_decision_breaks_a_precondition() {
+    let mut rig = CoreFixture::up();
+    rig.keep_proposals = true;
+    rig.deliver(request(1, 0, 1_000));
+    let fail = ResponseAction::Fail(mux_raft::machine::model::FailReason::MppTimeout);
+    rig.tell(|core, state, now| core.answer(HtlcId { chan_id: CHANNEL, htlc_id: 0 }, fail, state, now));
+}

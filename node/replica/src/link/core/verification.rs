@@ -16,6 +16,7 @@
 
 use super::stream::HtlcStage;
 use super::{HtlcId, HtlcResponse, LinkCore, LinkOutput, MonotonicMs, REJECTED_RETRY_MS, ResponseAction};
+use mux_raft::invariants::precondition;
 use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::mutant::{Mutant, planted};
@@ -61,6 +62,10 @@ pub(super) struct UnverifiedHtlc {
 }
 
 impl UnverifiedHtlc {
+    pub(super) const fn is_forward(&self) -> bool {
+        self.forward.is_some()
+    }
+
     /// Reclassifies the HTLC as a forward, although its outgoing scid is in the virtual range.
     pub(super) fn mark_as_forward(&mut self, request: Arc<HtlcRequest>) {
         self.forward = Some(request);
@@ -359,6 +364,7 @@ impl LinkCore {
     }
 
     pub(super) fn resume(&mut self, htlc: HtlcId, is_first: bool, request: Arc<HtlcRequest>, state: &State) {
+        precondition!(!self.is_unverified(htlc), "{htlc:?} may be a replay of a resolved HTLC");
         let (action, at) = (self.resume_action(htlc, is_first), state.applied());
         let answer = HtlcResponse { htlc, request, action, waited_ms: 0, at, span: Span::none() };
         self.outputs.push_back(LinkOutput::Send(answer));

@@ -142,3 +142,28 @@ fn a_node_is_tried_again_only_after_an_interruption() {
     }
     assert_eq!(choose(&[Candidate { has_payment: true, ..poor }, rich], &[]), Some(poor.node));
 }
+
+#[test]
+fn a_retry_after_a_final_failure_or_with_the_same_tag_breaks_an_invariant() {
+    let is_valid = |reason, tag| {
+        let attempt =
+            |tag, failure| Attempt { request: plan(NodePubkey([2; 33]), tag, 0, 0), is_seen: false, failure };
+        let payment = OutgoingPayment {
+            hash: PREIMAGE.payment_hash(),
+            id: EARLIER,
+            index: 1,
+            root_key: 1,
+            order: Default::default(),
+            amount_msat: Msat(1),
+            fee_limit_msat: Msat(0),
+            created_at_ms: 0,
+            retry_until_ms: 0,
+            attempts: vec![attempt(EARLIER, Some(failure(reason, ""))), attempt(tag, None)],
+            end: None,
+        };
+        std::panic::catch_unwind(|| check_invariants(&payment)).is_ok()
+    };
+    assert!(is_valid(FailureReason::NoRoute, OWN));
+    assert!(!is_valid(FailureReason::NoRoute, EARLIER));
+    assert!(!is_valid(FailureReason::Fenced, OWN) && !is_valid(FailureReason::IncorrectDetails, OWN));
+}

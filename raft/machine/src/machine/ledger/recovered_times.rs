@@ -3,6 +3,7 @@
 //! Their records end at the time of their recovery, because events are in the order of time. Only their rows are earlier.
 //! Until such a row is booked, the API reports its period as incomplete.
 
+use crate::invariants::precondition;
 use crate::machine::level;
 use crate::machine::model::{Invoice, InvoiceState};
 use crate::machine::receipt::Receipt;
@@ -49,6 +50,7 @@ impl State {
     /// Dates the payment of a late receipt that is not final. Call this before the receipt replaces its invoice.
     pub(in crate::machine) fn date_late_receipt(&mut self, receipt: &Receipt) {
         let (hash, time_ms) = (receipt.invoice.hash, receipt.origin.time_ms);
+        precondition!(self.invoice(&hash).is_none_or(|former| !former.state.is_decided()));
         self.ledger.unreported.remove(&hash);
         if receipt.invoice.state == InvoiceState::Settling
             && self.restored_periods().any(|lost| lost.contains(&time_ms))

@@ -5,6 +5,7 @@
 //! of its set are settled, and PARTIAL if any of them is lost.
 
 use super::ReceivingHandler;
+use crate::invariants::precondition;
 use crate::machine::command::{FinalOutcome, HtlcFinal};
 use crate::machine::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use crate::machine::reply::{Alarm, Rejection, Reply};
@@ -153,8 +154,8 @@ impl ReceivingHandler<'_> {
                 self.emit(hash, EventKind::HtlcFinal { key, state });
                 if is_settled(state) {
                     self.records().change_invoice(&hash, |invoice| {
-                        // Cannot overflow: the amount received is at most the sum of the set's HTLCs.
                         let received = invoice.received_msat.0.saturating_add(amount_msat.0);
+                        precondition!(invoice.set.as_ref().is_some_and(|set| received <= set.sum_msat.0));
                         invoice.received_msat = Msat(received);
                     });
                 } else if state.is_final() {

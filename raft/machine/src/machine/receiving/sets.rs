@@ -4,6 +4,7 @@
 //! again, unless the invoice expired or was canceled.
 
 use super::ReceivingHandler;
+use crate::invariants::precondition;
 use crate::machine::level;
 use crate::machine::model::{
     DetailsCause, EventKind, FailReason, FrontNodeMode, Htlc, HtlcSet, Invoice, InvoiceState, TemporaryCause,
@@ -65,6 +66,7 @@ impl ReceivingHandler<'_> {
     /// Adds a validated HTLC to the invoice's set, creating the set if needed. Accepts the set if it is now complete.
     pub(super) fn join_set(&mut self, htlc: Htlc, total_msat: Msat) {
         let (key, hash, amount_msat) = (htlc.key, htlc.hash, htlc.outgoing_amount_msat);
+        precondition!(!self.core.htlcs.contains_key(&key), "{key} must count only once");
         let time_ms = self.core.time_ms;
         self.prepare_join(&hash, key, total_msat);
         self.record_part(&htlc, total_msat);
@@ -84,7 +86,7 @@ impl ReceivingHandler<'_> {
                 }
             });
             if set.parts.insert(key) {
-                // Cannot overflow: the sum was checked against twice the invoice amount.
+                precondition!(set.sum_msat.checked_add(amount_msat).is_some(), "the sum was not checked");
                 set.sum_msat = Msat(set.sum_msat.0.saturating_add(amount_msat.0));
             }
         });

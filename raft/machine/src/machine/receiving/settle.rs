@@ -2,6 +2,7 @@
 
 use super::ReceivingHandler;
 use super::settle_index::settled_at_decision;
+use crate::invariants::precondition;
 use crate::machine::model::{EventKind, Invoice, InvoiceKind, InvoiceState, Verdict};
 use crate::machine::reply::{Rejection, Reply, SettleReply};
 use crate::mutant::{Mutant, planted};
@@ -9,9 +10,15 @@ use crate::types::{NodePubkey, PaymentHash, Preimage, SetId};
 use std::collections::BTreeSet;
 
 impl ReceivingHandler<'_> {
-    /// Records the settle decision for all HTLCs of the set at once. The caller has checked the settlement
-    /// preconditions.
+    /// Records the settle decision for all HTLCs of the set at once.
     pub(super) fn decide(&mut self, hash: PaymentHash) -> u64 {
+        precondition!(
+            self.core.invoice(&hash).is_some_and(|invoice| {
+                let is_proved = self.extended.restored.as_ref().is_some_and(|one| one.proved.contains(&hash));
+                !invoice.state.is_decided() && (is_proved || self.sets().is_gate_open(invoice))
+            }),
+            "a set is decided once, if it meets the settlement preconditions or LND has its preimage: {hash}"
+        );
         let decision_index = self.core.last_decision_index.saturating_add(1);
         self.core.last_decision_index = decision_index;
         let (time_ms, log_index) = (self.core.time_ms, self.core.applied.index);
