@@ -1,6 +1,8 @@
 """What the other modules share: waiting, HTTP on loopback, and the interface of an application under test."""
 
+import contextlib
 import json
+import random
 import socket
 import time
 import urllib.error
@@ -14,6 +16,8 @@ T = TypeVar("T")
 
 # Bypasses any HTTP proxy that the environment sets.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+# Below the ephemeral range, so that no outgoing connection takes a port before its application listens.
+PORTS = iter(random.sample(range(10_500, 11_000), 500))
 
 
 def until(what: str, condition: Callable[[], T | None], seconds: float = 180) -> T:
@@ -27,8 +31,10 @@ def until(what: str, condition: Callable[[], T | None], seconds: float = 180) ->
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
+    for port in PORTS:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+    raise OSError("no free port on loopback")
 
 
 class HttpError(Exception):

@@ -44,7 +44,8 @@ export function serveAssets(context, dir) {
 }
 
 export function launchBrowser() {
-  const onPath = (process.env.PATH ?? "").split(delimiter).map((dir) => join(dir, "chromium"));
+  const dirs = (process.env.PATH ?? "").split(delimiter);
+  const onPath = ["chromium-headless-shell", "chromium"].flatMap((name) => dirs.map((dir) => join(dir, name)));
   const executablePath = process.env.MUX_TEST_CHROMIUM ?? onPath.find(existsSync);
   if (!executablePath) throw new Error("chromium is not on the PATH: install it, or set MUX_TEST_CHROMIUM");
   return chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });

@@ -3,13 +3,14 @@
 import contextlib
 import http.server
 import json
+import random
 import socket
 import subprocess
 import threading
 import time
 import urllib.parse
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -32,10 +33,12 @@ def until(what: str, condition: Callable[[], object], seconds: float = 60) -> No
         time.sleep(0.5)
 
 
-def free_addresses(count: int) -> list[str]:
-    with contextlib.ExitStack() as sockets:
-        bound = [sockets.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in bound]
+def free_addresses() -> Iterator[str]:
+    """The ports are below the ephemeral range, so that no outgoing connection takes one while its process is down."""
+    for port in random.sample(range(11_000, 11_500), 500):
+        with contextlib.suppress(OSError):
+            socket.create_server(("127.0.0.1", port)).close()
+            yield f"127.0.0.1:{port}"
 
 
 class WebhookReceiver(http.server.ThreadingHTTPServer):
@@ -69,7 +72,7 @@ class Stack:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.receiver = WebhookReceiver()
         self.started = time.time()
-        free = iter(free_addresses(16))
+        free = free_addresses()
         self.raft, self.api, self.metrics = ([next(free) for _ in REPLICAS] for _ in range(3))
         self.lnd = {alias: next(free) for alias in ("alice", "bob")}
         self.control = {alias: next(free) for alias in self.lnd}

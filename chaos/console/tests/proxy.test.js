@@ -8,12 +8,22 @@ import { describe, test } from "node:test";
 import { start } from "../harness.js";
 import { audit, click, sees, until, withBrowser } from "./support.js";
 
+/** Below the ephemeral range, so that no outgoing connection takes a port before the proxy listens. */
+let nextPort = 11_500 + (process.pid % 400);
+
 async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return port;
+  for (;;) {
+    const port = nextPort++;
+    const server = createServer().listen(port, "127.0.0.1");
+    try {
+      await once(server, "listening");
+    } catch (error) {
+      if (error.code === "EADDRINUSE") continue;
+      throw error;
+    }
+    await once(server.close(), "close");
+    return port;
+  }
 }
 
 describe("a standalone proxy's console", () => {

@@ -1,6 +1,6 @@
 //! One simulated LND node: its process, its addresses, its control port.
 
-use super::{ClusterError, ClusterOptions, Host, LndEndpoint, Process, ProxyProcess, until};
+use super::{ClusterError, ClusterOptions, Host, LndEndpoint, Process, ProxyProcess, ports, until};
 use crate::{
     ledger::LndView,
     lndsim::server::ReadyInfo,
@@ -67,6 +67,7 @@ impl Lnd {
     /// # Errors
     /// [`ClusterError`] if it does not become ready.
     pub async fn start(options: &ClusterOptions, dir: &Path, number: u32) -> Result<Self, ClusterError> {
+        reserve_ports(options, dir, number).await?;
         let (process, mut ready) = launch(options, dir, number).await?;
         let control = ready.control.to_string();
         let peer =
@@ -207,6 +208,27 @@ fn alias(number: u32) -> String {
     const NAMES: [&str; 5] = ["alice", "bob", "carol", "dave", "erin"];
     let name = usize::try_from(number - 1).ok().and_then(|at| NAMES.get(at));
     name.map_or_else(|| format!("lnd-{number}"), ToString::to_string)
+}
+
+/// Gives a new node ports that stay free while it is down. They look like those of a previous run, because every version
+/// of lndsim prefers these.
+async fn reserve_ports(options: &ClusterOptions, dir: &Path, number: u32) -> Result<(), ClusterError> {
+    let (ip, free) = (options.site.spot(Host::Lnd(number)).await?.ip, ports::free(3)?);
+    let [grpc, control, peer_address] = [0, 1, 2].map(|at| SocketAddr::new(ip, free[at].port()));
+    let (identity_pubkey, tls_cert, macaroon, paying_macaroon) = Default::default();
+    let ready = ReadyInfo {
+        grpc,
+        control,
+        peer_address,
+        identity_pubkey,
+        tls_cert,
+        macaroon,
+        paying_macaroon,
+        pid: 0,
+    };
+    let own = dir.join(format!("lnd-{}", alias(number)));
+    std::fs::create_dir_all(&own)?;
+    Ok(std::fs::write(own.join("ready.json"), serde_json::to_vec(&ready).map_err(std::io::Error::from)?)?)
 }
 
 async fn launch(

@@ -10,7 +10,7 @@ use mux_proto::{
     lndsim::v1 as ctl,
     lnrpc::{self, lightning_client::LightningClient},
 };
-use mux_testbed::cluster::{RelayState, TcpRelay};
+use mux_testbed::cluster::{RelayState, TcpRelay, ports};
 use mux_testbed::lndsim::{Config, RunningNode, Server, core::Command};
 use tokio::time::Instant;
 use tonic::Code;
@@ -211,7 +211,7 @@ async fn subscribers_of_a_crashed_node_are_cut_off() {
 async fn a_node_killed_and_started_again_in_its_directory_keeps_its_ports_and_its_database() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { dir: Some(dir.path().to_owned()), ..Config::new("alice") };
-    let node = Server::start(config.clone()).await.unwrap();
+    let node = Server::start(Config { listen: ports::free(1).unwrap()[0], ..config.clone() }).await.unwrap();
     let (grpc, pubkey, cert) = (node.grpc_addr(), node.identity_pubkey().to_owned(), node.tls_cert_pem());
     let mut stream = take_slot(&node, &connect(&node).await).await;
     node.command(Command::AddHtlc(htlc(1, 800))).unwrap();

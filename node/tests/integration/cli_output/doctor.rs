@@ -5,7 +5,7 @@ use serde_json::Value;
 #[tokio::test]
 async fn doctor_reports_an_unreachable_address_and_marks_skipped_checks_as_unchecked() {
     let server = Server::start().await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let free = crate::ports::free(1).unwrap()[0].to_string();
     let (cert, macaroon) = (&server.files.api_cert, &server.files.admin_macaroon);
     // This server has no data directory, so it cannot report a disk.
     for (rpc, code, result) in

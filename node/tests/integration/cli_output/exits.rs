@@ -45,7 +45,7 @@ async fn exit_codes_distinguish_refusals_usage_errors_unknown_outcomes_and_unava
 #[tokio::test]
 async fn an_unresponsive_replica_is_skipped_for_the_next_address() {
     let server = Server::start().await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = crate::ports::free(1).unwrap()[0];
     let (cert, macaroon) = (&server.files.api_cert, &server.files.admin_macaroon);
     let target = |rpc: String| connecting(&rpc, cert, macaroon, &["status"]);
     let output = run(target(free.to_string())).await;

@@ -35,7 +35,8 @@ async fn the_first_call_to_an_lnd_without_macaroons_is_refused() {
 #[tokio::test]
 async fn a_connected_client_is_refused_after_lnd_restarts_without_macaroons() {
     let dir = tempfile::tempdir().unwrap();
-    let config = Config { dir: Some(dir.path().into()), ..Config::new("alice") };
+    let listen = mux_testbed::cluster::ports::free(1).unwrap()[0];
+    let config = Config { dir: Some(dir.path().into()), listen, ..Config::new("alice") };
     let node = Server::start(config.clone()).await.unwrap();
     let proxy = start(&node).await;
     let client = connect_to(&proxy, &node, 1).await;
