@@ -5,6 +5,7 @@
 //! the result. With `--keep`, `sending` then grants a budget, and `console` serves the web console.
 
 mod args;
+mod busy_machine;
 mod console;
 mod examples;
 mod failover;
@@ -24,6 +25,7 @@ use crate::{
     ledger::{PaymentTotals, check::Violation},
     progress::ProgressLog,
 };
+use busy_machine::BusyMachine;
 use console::ConsoleServer;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use muxd_cli::cli::TestOverrides;
@@ -100,7 +102,12 @@ async fn demo(options: DemoOptions) -> Result<ExitCode, DemoError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let console = if options.keep { Some(ConsoleServer::bind().await?) } else { None };
     let (cluster, code) = tokio::select! {
-        result = Box::pin(run_and_report(&options, console.as_ref().map(ConsoleServer::link))) => result?,
+        result = Box::pin(run_and_report(&options, console.as_ref().map(ConsoleServer::link))) => {
+            result.map_err(|error| match BusyMachine::detect() {
+                Some(busy) => busy.explain(&error),
+                None => error,
+            })?
+        }
         // Dropping the demo's future kills every process and removes the directory.
         _ = interrupt.recv() => return Ok(ExitCode::from(INTERRUPTED)),
         _ = terminate.recv() => return Ok(ExitCode::from(TERMINATED)),
@@ -136,6 +143,9 @@ async fn run_and_report(
     setup.paying_nodes = options.keep;
     if options.keep {
         console::prepare(&mut setup);
+    }
+    if let Some(busy) = BusyMachine::detect().filter(|busy| busy.needs_long_timeouts()) {
+        progress.say(busy.adapt(&mut setup));
     }
     progress.say(format!(
         "Starting 2 simulated LND nodes{simulated_cln}, a proxy for each, and 3 replicas as separate processes on localhost.",
