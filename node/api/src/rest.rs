@@ -46,7 +46,7 @@ use muxd_console::files;
 use prost_reflect::MethodDescriptor;
 use refusal::RestError;
 use request::RequestedRpc;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
@@ -60,6 +60,21 @@ pub const OPENAPI: &str = "/openapi.json";
 /// The extra time after the client's deadline, in which a service can still report the call's outcome.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);
 
+// These are built at the first request, because they would take most of the time that a replica needs to start.
+static MESSAGES: LazyLock<MessageDescriptors> = LazyLock::new(|| {
+    MessageDescriptors::new(mux_proto::lndapi::DESCRIPTORS)
+        .expect("the descriptors that are compiled into the program should be valid")
+});
+static DESCRIPTION: LazyLock<Bytes> = LazyLock::new(|| openapi::describe(&MESSAGES).into());
+/// The RPCs in the order of [`table::rules`].
+static CALLS: LazyLock<Vec<Call>> = LazyLock::new(|| {
+    let call =
+        |name: &str| Some(Call { path: format!("/{name}").parse().ok()?, method: MESSAGES.method(name)? });
+    table::rules()
+        .map(|rule| call(rule.call).expect("each route should have a protobuf descriptor"))
+        .collect()
+});
+
 /// The REST gateway. Clones share its state.
 #[derive(Clone, Debug)]
 pub struct Rest {
@@ -69,11 +84,7 @@ pub struct Rest {
 
 #[derive(Debug)]
 struct GatewayState {
-    messages: MessageDescriptors,
-    /// The RPCs in the order of [`table::rules`].
-    calls: Vec<Call>,
     origins: Origins,
-    openapi: Bytes,
     /// The tasks that serve HTTP/1.1 connections and WebSockets.
     tasks: TaskTracker,
 }
@@ -88,21 +99,9 @@ impl Rest {
     /// Creates a gateway for the LND services in `routes`.
     ///
     /// # Errors
-    /// The protobuf descriptors are invalid or lack a method.
+    /// None. The signature is that of earlier releases.
     pub fn new(routes: Routes, origins: Origins) -> Result<Self, String> {
-        let messages =
-            MessageDescriptors::new(mux_proto::lndapi::DESCRIPTORS).map_err(|error| format!("{error:#}"))?;
-        let calls: Result<Vec<Call>, String> = table::rules()
-            .map(|rule| {
-                let method = messages
-                    .method(rule.call)
-                    .ok_or_else(|| format!("no protobuf descriptor for {}", rule.call))?;
-                let path = PathAndQuery::try_from(format!("/{}", rule.call));
-                Ok(Call { path: path.map_err(|error| error.to_string())?, method })
-            })
-            .collect();
-        let openapi = openapi::describe(&messages).into();
-        let shared = GatewayState { messages, calls: calls?, origins, openapi, tasks: TaskTracker::new() };
+        let shared = GatewayState { origins, tasks: TaskTracker::new() };
         Ok(Self { routes: routes.prepare(), shared: Arc::new(shared) })
     }
 
@@ -161,7 +160,7 @@ impl Rest {
 
     async fn answer_call(&self, parts: Parts, body: Body) -> Response<Body> {
         if parts.uri.path() == OPENAPI && parts.method == Method::GET {
-            return refusal::json(self.shared.openapi.clone().into());
+            return refusal::json(DESCRIPTION.clone().into());
         }
         let (body, left) = leftover::watch(body);
         let response = self.call(&parts, body).await.unwrap_or_else(RestError::into_response);
@@ -172,7 +171,7 @@ impl Rest {
     async fn call(&self, parts: &Parts, body: Body) -> Result<Response<Body>, RestError> {
         let time_limit = request::timeout(&parts.headers)?;
         let metadata = call::metadata(&parts.headers);
-        let (call, given) = match request::parse(parts, body, &self.shared.calls)? {
+        let (call, given) = match request::parse(parts, body, &CALLS)? {
             RequestedRpc::Call(call, given) => (call, given),
             RequestedRpc::Unserved(call) => {
                 return Err(call::call_unserved(self.routes.clone(), call, metadata).await);
@@ -191,7 +190,7 @@ impl Rest {
                 RestError::new(Code::Internal, "the gRPC service returned no response message")
             })?;
             let mut text = String::new();
-            self.shared.messages.write(&message, HtmlEscaping::Plain, &mut text);
+            MESSAGES.write(&message, HtmlEscaping::Plain, &mut text);
             let mut response = refusal::json(text.into());
             response.headers_mut().extend(shown(&headers));
             Ok(response)

@@ -65,7 +65,7 @@ impl Rest {
 
     fn line(&self, message: &DynamicMessage) -> String {
         let mut line = "{\"result\":".to_owned();
-        self.shared.messages.write(message, HtmlEscaping::Escaped, &mut line);
+        super::MESSAGES.write(message, HtmlEscaping::Escaped, &mut line);
         line.push_str("}\n");
         line
     }

@@ -285,8 +285,7 @@ fn any_invoice() -> impl Strategy<Value = Invoice> {
 proptest! {
     #[test]
     fn any_invoice_round_trips_through_json(invoice in any_invoice(), escaped: bool) {
-        let rest = rest();
-        let messages = &rest.shared.messages;
+        let messages = &*super::MESSAGES;
         let kind = messages.pool.get_message_by_name("lnrpc.Invoice").unwrap();
         let message = DynamicMessage::decode(kind.clone(), invoice.encode_to_vec().as_slice()).unwrap();
         let mut text = String::new();
