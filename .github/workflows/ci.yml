@@ -24,8 +24,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The default stages of .ci/run, and docs.
-        stage: [format, book, dependencies, lint, demo, chart, clients, console, tests, faults, docs]
+        # The default stages of .ci/run, docs and lint-features.
+        stage: [format, book, dependencies, lint, demo, chart, clients, console, tests, faults, docs, lint-features]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
@@ -49,7 +49,7 @@ jobs:
           echo "MUX_TEST_BOLT_VECTORS=$PWD/bolt04" >>"$GITHUB_ENV"
       - run: .ci/run ${{ matrix.stage }}
 
-  # Two stages are not here: real-nodes needs Lightning nodes, and kubernetes needs cgroups v1.
+  # Three stages are not here: real-nodes and figures need Lightning nodes, and kubernetes needs cgroups v1.
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
@@ -63,7 +63,7 @@ jobs:
         with:
           # The upgrade stage builds the previous release.
           fetch-depth: 0
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
       # Network namespaces and loop devices need root.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.stage }}
 

@@ -21,4 +21,4 @@ mod routine;
 mod support;
 
 /// The rows of the table have small clusters, and mostly wait.
-const CLUSTERS_PER_CORE: usize = 4;
+const CLUSTERS_PER_CORE: std::ops::RangeInclusive<usize> = 1..=4;

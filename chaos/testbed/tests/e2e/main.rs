@@ -45,4 +45,4 @@ mod stalled_logs;
 mod support;
 mod webhooks;
 
-const CLUSTERS_PER_CORE: usize = 2;
+const CLUSTERS_PER_CORE: std::ops::RangeInclusive<usize> = 2..=4;

@@ -1,7 +1,7 @@
 //! Limits how many clusters run at once, because replicas miss their heartbeats on an overloaded machine.
 //!
-//! One cluster per core may always run. More start only while the processors have time to spare, up to the test
-//! target's `CLUSTERS_PER_CORE`.
+//! The test target sets the range `CLUSTERS_PER_CORE`. Its minimum may always run. More clusters start only while the
+//! processors have time to spare.
 
 use crate::CLUSTERS_PER_CORE;
 use std::{sync::LazyLock, time::Duration};
@@ -17,11 +17,11 @@ const IDLE_PERCENT_MIN: u64 = 25;
 pub async fn cluster_permit() -> SemaphorePermit<'static> {
     static CORES: LazyLock<usize> =
         LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
-    static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CLUSTERS_PER_CORE * *CORES));
+    static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CLUSTERS_PER_CORE.end() * *CORES));
     static QUEUE: Mutex<()> = Mutex::const_new(());
     let _turn = QUEUE.lock().await;
     let permit = PERMITS.acquire().await.unwrap();
-    while PERMITS.available_permits() < (CLUSTERS_PER_CORE - 1) * *CORES {
+    while PERMITS.available_permits() < (CLUSTERS_PER_CORE.end() - CLUSTERS_PER_CORE.start()) * *CORES {
         if idle_percent().await >= IDLE_PERCENT_MIN {
             break;
         }
