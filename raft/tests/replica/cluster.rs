@@ -377,6 +377,22 @@ impl Cluster {
         }
     }
 
+    /// Asks a replica for a leadership transfer, and returns the new leader. Like an operator, it repeats the request
+    /// if the chosen replica loses the election, as it can on a busy machine.
+    pub(crate) async fn transfer(&self, asked: u64, target: Option<u64>) -> u64 {
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+        loop {
+            match self.replica(asked).transfer_leader(target).await {
+                Ok(leader) => return leader,
+                Err(error) => assert!(std::time::Instant::now() < deadline, "{error}"),
+            }
+            let leader = self.leader().await;
+            if target == Some(leader) {
+                return leader;
+            }
+        }
+    }
+
     /// Returns a running replica that is not the leader.
     pub(crate) async fn follower(&self) -> ReplicaId {
         let leader = self.leader().await;

@@ -328,7 +328,7 @@ async fn a_replica_started_from_a_stale_disk_copy_is_refused_after_a_leader_chan
         let others: Vec<u64> = (1..=3).filter(|id| *id != victim).collect();
         let leader = cluster.leader_among(&others).await;
         let next = others.into_iter().find(|id| *id != leader).unwrap();
-        cluster.replica(leader).transfer_leader(Some(next)).await.unwrap();
+        cluster.transfer(leader, Some(next)).await;
         cluster.start_one(victim).await;
     })
     .await;

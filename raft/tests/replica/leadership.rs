@@ -13,15 +13,15 @@ async fn a_leadership_transfer_makes_the_requested_voter_the_leader() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.working_leader().await;
     let target = cluster.follower().await;
-    let moved = cluster.replica(leader).transfer_leader(Some(target)).await.unwrap();
+    let moved = cluster.transfer(leader, Some(target)).await;
     assert_eq!(moved, target);
     eventually("all know it", || (1..=3).all(|id| cluster.status(id).leader == Some(target))).await;
     cluster.commit(leader).await;
-    let anybody = cluster.replica(target).transfer_leader(None).await.unwrap();
+    let anybody = cluster.transfer(target, None).await;
     assert_ne!(anybody, target);
     eventually("all know it", || (1..=3).all(|id| cluster.status(id).leader == Some(anybody))).await;
     let bystander = (1..=3).find(|id| *id != anybody).unwrap();
-    let next = cluster.replica(bystander).transfer_leader(Some(bystander)).await.unwrap();
+    let next = cluster.transfer(bystander, Some(bystander)).await;
     assert_eq!(next, bystander, "any replica forwards the transfer request");
 }
 

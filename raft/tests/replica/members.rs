@@ -219,7 +219,7 @@ async fn a_leadership_transfer_skips_a_draining_replica() {
     let leaving = cluster.follower().await;
     cluster.replica(leaving).leave();
     eventually("the leader knows", || cluster.status(leader).leaving.contains(&leaving)).await;
-    let next = cluster.replica(leader).transfer_leader(None).await.unwrap();
+    let next = cluster.transfer(leader, None).await;
     assert!(next != leaving && next != leader);
     eventually("the next one knows too", || cluster.status(next).leaving.contains(&leaving)).await;
 }

@@ -74,7 +74,7 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
     refused(&cluster).await;
     cluster.commit_many(leader, 3).await;
     let other = if leader == 3 { 1 } else { 3 };
-    cluster.replica(leader).transfer_leader(Some(other)).await.unwrap();
+    cluster.transfer(leader, Some(other)).await;
     cluster.leader().await;
     refused(&cluster).await;
     // Wait for several rounds of the leader's version polling.
