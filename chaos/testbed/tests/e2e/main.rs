@@ -45,4 +45,4 @@ mod stalled_logs;
 mod support;
 mod webhooks;
 
-const CLUSTERS_PER_CORE: std::ops::RangeInclusive<usize> = 2..=4;
+const CLUSTERS_PER_CORE: std::ops::RangeInclusive<usize> = 1..=4;
