@@ -32,6 +32,7 @@ const FILES: &[&str] = &[
     "mux/v1/ledger.proto",
     "mux/v1/decommission.proto",
     "mux/v1/offer.proto",
+    "mux/v1/recovery.proto",
     "mux/raft/v1/raft.proto",
     "mux/raft/v1/relay.proto",
     "mux/proxy/v1/proxy.proto",

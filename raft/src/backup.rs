@@ -15,6 +15,7 @@
 //! * `replay`: applies the proxies' copies of the Raft log, before the receipts.
 
 mod books;
+mod branches;
 mod format;
 mod reader;
 mod recover;
@@ -30,6 +31,8 @@ pub use crate::log_chunk::LogChunk;
 #[doc(hidden)]
 pub use books::OVERLAP_MS;
 pub use books::RecoveredBooks;
+#[doc(hidden)]
+pub use branches::{ABANDONED_BRANCH, Branches, CopyScan};
 pub use format::{BackupHeader, BackupLabel};
 pub use reader::{BackupError, BackupSource, BackupSummary, inspect, inspect_source};
 pub use recover::RecoveryReport;

@@ -38,6 +38,12 @@ pub trait Consensus: Send + Sync + 'static {
     /// [`ProposeError::Unavailable`] without a quorum.
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError>;
 
+    /// Passes a [`Consensus::read_barrier`] even while this replica awaits the proxies, to compare the state with them.
+    #[doc(hidden)]
+    async fn unconfirmed_read_barrier(&self) -> Result<LogIndex, ProposeError> {
+        self.read_barrier().await
+    }
+
     /// Returns the highest commit index that a leader has returned to a [`Consensus::read_barrier`] on this replica.
     /// While the applied index is lower, this replica is known to be behind.
     fn last_read_index(&self) -> LogIndex {
@@ -142,7 +148,7 @@ pub trait Consensus: Send + Sync + 'static {
     /// Makes this replica act as if it had no quorum, for this reason, or ends that. It keeps replicating.
     fn set_suspension(&self, _reason: Option<String>) {}
 
-    /// Returns the reason of [`Consensus::set_suspension`].
+    /// Returns why the cluster is suspended, or else the reason of [`Consensus::set_suspension`].
     fn suspension(&self) -> Option<String> {
         None
     }

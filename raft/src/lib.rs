@@ -9,7 +9,7 @@
 //!   feature.
 //! * `testing`: an in-memory log engine and network for tests. Requires the `faults` feature.
 //! * [`archive`]: records that were moved out of the state. [`backup`]: backup files and restore.
-//! * [`members`]: cluster membership and the rules for changing it.
+//! * [`members`]: cluster membership and the rules for changing it. `suspension`: stops a cluster with outdated data.
 //! * [`blocking`]: runs blocking work. [`beat`]: the shared tick of periodic tasks.
 //! * [`fault`]: fault injection points. [`mutant`]: deliberate bugs for mutation testing.
 //! * [`trace`]: trace context propagation. [`text_file`]: decoding of UTF-8 and UTF-16 text files.
@@ -39,6 +39,8 @@ mod raft_types;
 pub mod replica;
 mod snapshot;
 pub mod store;
+#[doc(hidden)]
+pub mod suspension;
 #[cfg(feature = "faults")]
 pub mod testing;
 pub mod trace;

@@ -1,8 +1,10 @@
 //! The record in which a proxy keeps committed Raft log entries.
 //!
-//! This is a stored format, encoded by position.
+//! This is a stored format, encoded by position. From feature level 14 on, the writer's last command follows the chunk.
 
 use crate::codec_error::CodecError;
+use crate::machine::history::{Head, TermEntry};
+use crate::machine::receipt::RecordOrigin;
 use crate::machine::{Envelope, LogPosition, State};
 use crate::raft_types::{Entry, LoggedCommand, position};
 use crate::types::{LogIndex, LogTimeMs};
@@ -24,6 +26,9 @@ pub struct LogChunk {
     /// The digest of the cluster's definition after the last entry, if the state had gone no further. The state hash
     /// covers only the entries, so it does not show that a backup was edited.
     pub(crate) definition: Option<[u8; 32]>,
+    /// The last command that the writer had applied.
+    #[serde(skip)]
+    pub(crate) last_command: Option<TermEntry>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +65,7 @@ impl LogChunk {
             entries: entries.iter().map(copy).collect(),
             state_hash,
             definition: is_at_end.then(|| state.definition().digest()),
+            last_command: state.head().last_command,
         }
     }
 
@@ -68,6 +74,13 @@ impl LogChunk {
     pub fn indexes(&self) -> (LogIndex, LogIndex) {
         let index = |entry: Option<&CopiedEntry>| entry.map_or(0, |entry| entry.at.index);
         (index(self.entries.first()), index(self.entries.last()))
+    }
+
+    /// Returns how far the writer's history had come. `time_ms` is the log time with which the chunk was sealed.
+    #[must_use]
+    pub fn head(&self, time_ms: LogTimeMs) -> Head {
+        let origin = RecordOrigin { time_ms, generation: self.generation, index: self.indexes().1 };
+        Head { origin, last_command: self.last_command }
     }
 
     /// Returns whether more entries may have been left for the next chunk.
@@ -86,12 +99,21 @@ impl LogChunk {
     /// Encodes the chunk.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("serializing log entries should not fail")
+        let encoded = match self.last_command {
+            Some(last_command) => postcard::to_stdvec(&(self, last_command)),
+            None => postcard::to_stdvec(self),
+        };
+        encoded.expect("serializing log entries should not fail")
     }
 
     /// Decodes a chunk. Returns `None` if a newer version wrote it.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(chunk, _)| chunk)
+        let (chunk, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        if rest.is_empty() {
+            return Some(chunk);
+        }
+        let (last_command, rest) = postcard::take_from_bytes(rest).ok()?;
+        rest.is_empty().then_some(Self { last_command: Some(last_command), ..chunk })
     }
 }

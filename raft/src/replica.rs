@@ -18,6 +18,7 @@
 //! * `propose`, `group_commit`, `read`, `read_rounds`: proposals and read barriers.
 //! * `gateway`: the RPCs between replicas that are not part of Raft. `stream_takeover`: requests to take over a stream.
 //! * `peer_status`: the status that peers report. `status_keeper`: this replica's status and gauges.
+//! * `suspension_keeper`: stores and spreads the cluster's suspension.
 //! * `upgrade`: raises the cluster's feature level. `divergence`: checks that all replicas have the same state.
 
 mod admission;
@@ -42,6 +43,7 @@ mod relay;
 mod startup;
 mod status_keeper;
 mod stream_takeover;
+mod suspension_keeper;
 mod upgrade;
 
 use crate::beat::Ticker;
@@ -56,6 +58,7 @@ use crate::machine::{Command, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use crate::network::{ConnectionLimiter, HandshakeParties, ParticipationLevel, ServerTls, TlsMaterial};
 use crate::snapshot::SnapshotDirectory;
+use crate::suspension::{AWAITS_PROXIES, SuspensionState};
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
 pub use config::{
     BootstrapMarker, BootstrapPolicy, ReplicaConfig, ReplicaDependencies, SnapshotConfig, StartError, Timing,
@@ -69,9 +72,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+#[doc(hidden)]
+pub use suspension_keeper::note_fencing_restore;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -130,8 +135,25 @@ impl Replica {
         config: ReplicaConfig,
         wiring: ReplicaDependencies,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        Self::launch(config, wiring, false)
+    }
+
+    /// Starts a replica like [`Replica::start_with`], which serves only once its links or another replica confirm its state.
+    #[doc(hidden)]
+    pub fn start_awaiting_proxies(
+        config: ReplicaConfig,
+        wiring: ReplicaDependencies,
+    ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        Self::launch(config, wiring, true)
+    }
+
+    fn launch(
+        config: ReplicaConfig,
+        wiring: ReplicaDependencies,
+        awaits_proxies: bool,
+    ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
         Box::pin(async move {
-            let started = Box::pin(startup::start(config, wiring)).await?;
+            let started = Box::pin(startup::start(config, wiring, awaits_proxies)).await?;
             let (core, tls, routes) =
                 (Arc::clone(&started.core), started.tls.clone(), started.routes.clone());
             let stop = CancellationToken::new();
@@ -224,13 +246,15 @@ impl Drop for Replica {
 /// Runs the replica's tasks until shutdown or a fatal error. Then closes, in this order: the listener (so that nothing
 /// more is acknowledged), Raft, the log, the archive (once no snapshot is being written) and the directory lock.
 async fn supervise(started: StartedReplica, shutdown: CancellationToken, closed: watch::Sender<bool>) {
-    let StartedReplica { core, directory, snapshots, server, stop_serving, .. } = started;
+    let StartedReplica { core, directory, snapshots, server, stop_serving, suspension, .. } = started;
     let (mut tasks, stop) = (JoinSet::new(), shutdown.child_token());
     tasks.spawn(status_keeper::keep_status(Arc::clone(&core), stop.clone()));
     let mut background = vec![
         group_commit::append_proposals(Arc::clone(&core.proposer)).boxed(),
         leadership::lead(Arc::clone(&core)).boxed(),
         upgrade::keep_feature_level(Arc::clone(&core)).boxed(),
+        suspension_keeper::store(Arc::clone(&core.local), suspension).boxed(),
+        suspension_keeper::exchange(Arc::clone(&core.local)).boxed(),
         divergence::compare_states(Arc::clone(&core.local)).boxed(),
         members::announce_leaving(Arc::clone(&core.local), Arc::clone(&core.leaving)).boxed(),
         members::notice_removal(Arc::clone(&core.membership)).boxed(),
@@ -330,6 +354,20 @@ impl Consensus for Replica {
 
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError> {
         self.require_unsuspended()?;
+        let (deadline, suspension) =
+            (Instant::now() + self.core.local.timing.propose, self.state().suspension());
+        let index = self.unconfirmed_read_barrier().await?;
+        if suspension.awaits_proxies() {
+            let is_decided = |state: &SuspensionState| !state.is_comparing();
+            let is_late = timeout_at(deadline, suspension.subscribe().wait_for(is_decided)).await.is_err();
+            if is_late {
+                return Err(ProposeError::Unavailable(AWAITS_PROXIES.into()));
+            }
+        }
+        self.require_unsuspended().map(|()| index)
+    }
+
+    async fn unconfirmed_read_barrier(&self) -> Result<LogIndex, ProposeError> {
         read_rounds::read_barrier(&self.core.reader).await
     }
 
@@ -422,7 +460,7 @@ impl Consensus for Replica {
     }
 
     fn suspension(&self) -> Option<String> {
-        self.core.local.suspension.lock().clone()
+        self.core.local.suspension_reason()
     }
 
     fn leave(&self) {

@@ -33,6 +33,10 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
         Mutant::ProxyResumesReplay => run.has(FaultKind::HostilePeer) && run.lnds.proxies,
         Mutant::RestoreTrustsGaps => Disaster::loses_journal(seed),
         Mutant::RestoreIgnoresLateJournal => Disaster::delays_journal(seed),
+        Mutant::HeadNotCompared
+        | Mutant::HeadNotAwaited
+        | Mutant::SuspensionNotStored
+        | Mutant::FollowsOlderLeader => Disaster::rolls_back(seed),
         _ => !mutant.name().starts_with("send-") || run.sends(),
     }
 }
@@ -44,6 +48,12 @@ fn disaster_check(mutant: Mutant) -> Option<&'static str> {
         Mutant::RestoreVoidsNothing | Mutant::RestoreTrustsGaps => Some("paid twice:"),
         Mutant::RestoreSkipsLog => Some("replay:"),
         Mutant::FenceAdmitsOlder | Mutant::FenceIgnoresQuorum => Some("fence:"),
+        Mutant::HeadNotCompared
+        | Mutant::HeadNotAwaited
+        | Mutant::HeadWithoutBarrier
+        | Mutant::SuspensionNotStored => Some("rollback:"),
+        // openraft panics when it must remove a committed entry.
+        Mutant::FollowsOlderLeader => Some(""),
         Mutant::RestoreForgetsHolds => Some("hold invoice:"),
         Mutant::RestoreReusesNumbers => Some("subscriber:"),
         _ => None,

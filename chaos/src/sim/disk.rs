@@ -12,7 +12,7 @@ mod log;
 mod state;
 
 pub use log::{LogEvent, UnsyncedWrites};
-pub use state::{DiskHealth, DiskLatency, SimDisk};
+pub use state::{DiskHealth, DiskImage, DiskLatency, SimDisk};
 
 #[cfg(test)]
 mod tests;

@@ -6,8 +6,8 @@
 #[path = "real_nodes/mod.rs"]
 mod network;
 
-#[path = "real_nodes/fence.rs"]
-mod fence;
+#[path = "real_nodes/cutoff.rs"]
+mod cutoff;
 #[path = "real_nodes/figures.rs"]
 mod figures;
 #[path = "real_nodes/holds.rs"]

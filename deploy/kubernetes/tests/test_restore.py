@@ -12,6 +12,7 @@ from harness.payments import payments, shop
 from harness.release import Release
 from harness.restoring import restore, restore_from_recovery_file
 from harness.sidecars import expose_sidecars, install_with_sidecars
+from harness.tool_pods import pod as tool_pod
 
 INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS = 0x400F
 
@@ -58,6 +59,49 @@ def check_books(release):
         if not error.output.startswith("{"):
             raise
         return json.JSONDecoder().raw_decode(error.output)[0]
+
+
+def on_each_volume(release, name, script):
+    """Stops the replicas, runs a shell script in the root of each volume, and starts them again."""
+    release.scale_pods(0)
+    for ordinal in range(3):
+        pod = tool_pod(release.namespace.settings, f"{name}-{ordinal}", ["sh", "-ec", script])
+        spec = pod["spec"]
+        spec.pop("nodeSelector", None)
+        spec["volumes"] = [{"name": "data", "persistentVolumeClaim": {"claimName": f"data-{release.name}-{ordinal}"}}]
+        spec["containers"][0] |= {"workingDir": "/volume", "volumeMounts": [{"name": "data", "mountPath": "/volume"}]}
+        release.kubectl.apply(pod)
+        release.kubectl("wait", "--for=jsonpath={.status.phase}=Succeeded", f"pod/{name}-{ordinal}", "--timeout=2m")
+        release.kubectl("delete", "pod", f"{name}-{ordinal}")
+    release.scale_pods(3)
+
+
+def test_volumes_that_are_put_back_suspend_the_cluster_until_a_restore(region):
+    region.init_cluster()
+    release = Release(region)
+    install_with_sidecars(release)
+    expose_sidecars(release)
+    release.pay_invoice()
+    paid = release.muxcli("invoice", "add", "2500sat")
+    on_each_volume(release, "copy", "cp -a data copy")
+    release.wait_healthy()
+    region.pay(paid["payment_request"], ["alice"])
+    until("the invoice is settled", lambda: show(release, [paid], "state") == ["settled"])
+
+    on_each_volume(release, "put-back", "rm -r data; mv copy data")
+    until("the cluster is suspended", lambda: "data is outdated" in release.kubectl("logs", "mux-0"))
+    with pytest.raises(CommandError, match="data is outdated"):
+        show(release, [paid], "state")
+    save_last_backup(release, "mux-0")
+    release.helm("uninstall", release.name)
+    until("the old replicas have stopped", lambda: not release.pods())
+    region.kubectl("delete", "secret", "mux-cluster")
+    restored = restore_from_recovery_file(release, "restore.fromClaim=data-mux-0")
+    assert "every payment since the backup is back" in region.kubectl("logs", "job/mux-b-restore", "--container=restore")
+    restored.upgrade("replicas=1")
+    restored.wait_healthy()
+    assert show(restored, [paid], "state") == ["settled"]
+    assert_refused(restored, [paid], ["alice"])
 
 
 def test_restore_from_a_backup(new_release):

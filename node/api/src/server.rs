@@ -4,7 +4,8 @@ use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
     AddressApi, ApplicationApi, BooksApi, CertificateApi, ClockApi, Cluster, ConsoleApi, Context,
     CredentialKeyApi, DecommissionApi, DefinitionApi, FirewallApi, Invoices, JoinApi, LedgerApi,
-    LnmuxService, OfferApi, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
+    LnmuxService, OfferApi, RecoveryApi, RouteHints, SendingApi, Webhooks, add_lnd_services,
+    answer_elsewhere, refuse_if_suspended,
 };
 use crate::hidden_paths::hide_paths;
 use crate::instrument::InstrumentLayer;
@@ -33,6 +34,7 @@ use mux_proto::mux::v1::join_service_server::JoinServiceServer;
 use mux_proto::mux::v1::ledger_service_server::LedgerServiceServer;
 use mux_proto::mux::v1::offer_service_server::OfferServiceServer;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeServiceServer;
+use mux_proto::mux::v1::recovery_service_server::RecoveryServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
 use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
 use mux_proto::mux::v1::statement_service_server::StatementServiceServer;
@@ -126,6 +128,7 @@ fn reflection() -> anyhow::Result<Routes> {
         .with_service_name("mux.v1.JoinService")
         .with_service_name("mux.v1.OfferService")
         .with_service_name("mux.v1.PayingNodeService")
+        .with_service_name("mux.v1.RecoveryService")
         .with_service_name("mux.v1.RouteHintService")
         .with_service_name("mux.v1.SendingService")
         .with_service_name("mux.v1.StatementService")
@@ -156,6 +159,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(CertificateServiceServer::new(CertificateApi(Arc::clone(&context))))
         .add_service(CredentialKeyServiceServer::new(CredentialKeyApi(Arc::clone(&context))))
         .add_service(ClockServiceServer::new(ClockApi(Arc::clone(&context))))
+        .add_service(RecoveryServiceServer::new(RecoveryApi(Arc::clone(&context))))
         .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
         .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
         .add_service(InspectionServiceServer::new(ConsoleApi(Arc::clone(&context))))
@@ -175,7 +179,8 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
 
 /// Refuses an unserved RPC, or runs and audits the call. This is one layer, because each outer layer clones it.
 async fn serve(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
-    if let Some(refusal) = answer_elsewhere(&context, request.uri().path()) {
+    let path = request.uri().path();
+    if let Some(refusal) = answer_elsewhere(&context, path).or_else(|| refuse_if_suspended(&context, path)) {
         return refusal.into_http();
     }
     audit::log_action(request, next).await

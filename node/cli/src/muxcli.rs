@@ -44,6 +44,7 @@ mod offer;
 mod output;
 mod paged_list;
 mod qr;
+mod recovery;
 mod resubscribe;
 mod rollout;
 mod root_keys;
@@ -56,6 +57,7 @@ mod webhook;
 pub use args::Cli;
 pub use failure::Failure;
 pub use muxd_common::input::amount::{format_amount, parse_amount};
+pub(crate) use recovery::confirm_recovery_file;
 
 use crate::formats::Formats;
 use args::{ClusterCommand, Command, MemberCommand, RestoreCommand};
@@ -134,13 +136,7 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Restore(RestoreCommand::Accept { gaps: true }) => backup::accept_gaps(&client, json).await?,
         Command::Restore(RestoreCommand::Accept { gaps: false }) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,
-        Command::Cluster(ClusterCommand::Found) => member::found_cluster(&client, json).await?,
-        Command::Cluster(ClusterCommand::RaiseIndexes(args)) => {
-            indexes::raise(&mut client, args, json).await?
-        }
-        Command::Cluster(ClusterCommand::ConfirmTime { force }) => {
-            clock::confirm(&mut client, force, json).await?
-        }
+        Command::Cluster(command) => run_cluster(&mut client, command, json).await?,
         Command::Member(command) => member::run(&mut client, command, json).await?,
         Command::Drain { force } => drain::run(&client, force, json).await?,
         Command::BakeMacaroon(args) => macaroon::bake(&mut client, args, json).await?,
@@ -161,4 +157,13 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         }
     };
     output::print(&text)
+}
+
+async fn run_cluster(client: &mut Client, command: ClusterCommand, json: bool) -> Result<String, Failure> {
+    match command {
+        ClusterCommand::Found => member::found_cluster(client, json).await,
+        ClusterCommand::RaiseIndexes(args) => indexes::raise(client, args, json).await,
+        ClusterCommand::ConfirmTime { force } => clock::confirm(client, force, json).await,
+        ClusterCommand::Resume { yes } => recovery::resume(client, yes, json).await,
+    }
 }

@@ -1,7 +1,8 @@
 //! The fence, which keeps a cluster from acting on the node after a restore has replaced it.
 //!
 //! `rules` decides. This module stores the newest generations, one per line, in the file `fence/generations` of the
-//! journal's directory. In a sidecar, that may be the only directory that outlasts the pod.
+//! journal's directory. In a sidecar, that may be the only directory that outlasts the pod. `fence/dismissed` has the same
+//! format, for the generations that a reset has removed.
 
 mod rules;
 
@@ -13,6 +14,7 @@ use mux_proto::mux::proxy::v1::{CheckFenceRequest, FenceStatus};
 use muxd_front_node::Generation;
 use parking_lot::Mutex;
 use rules::FenceRules;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 const GENERATIONS: &str = "generations";
+const DISMISSED: &str = "dismissed";
 
 /// The empty file with which `muxd proxy --reset-fence` asks for a reset. The proxy removes it.
 const RESET: &str = "reset";
@@ -60,6 +63,7 @@ impl Fence {
     fn new(disk: Arc<dyn Disk>, volatile_reason: Option<String>) -> Arc<Self> {
         let mut rules = FenceRules::default();
         rules.merge(&disk.read(GENERATIONS).unwrap_or_default());
+        rules.dismissed = parse_lines(&disk.read(DISMISSED).unwrap_or_default());
         let (rules, changed) = (Mutex::new(rules), watch::Sender::new(()));
         Arc::new(Self {
             disk,
@@ -87,7 +91,7 @@ impl Fence {
             Verdict::Waiting => "the proxy has not handed the node over to this restored cluster yet",
             _ => {
                 "this cluster is fenced, because a restored cluster has taken over the proxy: stop this cluster, or run \
-                 `muxd proxy --reset-fence` on the proxy's machine to use it again"
+                 `muxd proxy --reset-fence` on the proxy's machine and then `muxcli cluster resume` to use it again"
             }
         };
         Err(Status::permission_denied(why))
@@ -119,7 +123,8 @@ impl Fence {
             if request.has_settled {
                 rules.note_settle(self.began.elapsed(), generation);
             }
-            let verdict = rules.ask(self.began.elapsed(), generation);
+            let prevails = request.has_fenced && rules.prevails(generation);
+            let verdict = if prevails { Verdict::Ready } else { rules.ask(self.began.elapsed(), generation) };
             let takes_over = verdict == Verdict::Ready && request.take_over;
             rules.newest.extend(takes_over.then_some((generation.seed, generation.token)));
             (verdict, rules.newest_of(&generation), takes_over)
@@ -158,32 +163,40 @@ impl Fence {
     fn update_files(&self) -> io::Result<()> {
         let is_reset = self.disk.list().is_ok_and(|files| files.contains_key(RESET));
         let (stored, before) = (self.disk.read(GENERATIONS)?, self.rules.lock().newest.clone());
-        let newest = {
+        let stored_dismissed = self.disk.read(DISMISSED)?;
+        let (newest, dismissed) = {
             let mut rules = self.rules.lock();
+            rules.dismissed.extend(parse_lines(&stored_dismissed));
             if is_reset {
                 tracing::warn!("the fence is reset, so every cluster may use this node again");
-                *rules = FenceRules::default();
+                rules.reset();
             // During a reload, the other process may have stored a takeover.
             } else if !rules.merge(&stored) && rules.newest.is_empty() {
                 return Err(io::Error::other(
                     "its file is damaged: start the restored cluster, or reset the fence",
                 ));
             }
-            rules.newest.clone()
+            (rules.newest.clone(), rules.dismissed.iter().map(|one| format!("{one}\n")).collect())
         };
         if is_reset || newest != before {
             self.changed.send_replace(());
         }
         let line = |(seed, token): (&_, &_)| format!("{}\n", Generation { seed: *seed, token: *token });
         let text: String = newest.iter().map(line).collect();
-        if stored != text.as_bytes() {
-            self.disk.lock()?;
-            let replaced = self.disk.replace(GENERATIONS, text.as_bytes());
-            self.disk.unlock();
-            replaced?;
+        for (name, stored, text) in [(DISMISSED, stored_dismissed, dismissed), (GENERATIONS, stored, text)] {
+            if stored != text.as_bytes() {
+                self.disk.lock()?;
+                let replaced = self.disk.replace(name, text.as_bytes());
+                self.disk.unlock();
+                replaced?;
+            }
         }
         if is_reset { self.disk.remove(RESET) } else { Ok(()) }
     }
+}
+
+fn parse_lines(file: &[u8]) -> BTreeSet<Generation> {
+    String::from_utf8_lossy(file).lines().filter_map(Generation::parse).collect()
 }
 
 /// Asks the proxy with this fence directory to forget all generations. Returns whether a running proxy has done so.

@@ -15,7 +15,7 @@ mod x509;
 pub use installer::{CertificateInstaller, Listeners};
 pub use store::{CertificateStore, TlsFiles};
 pub(crate) use store::{PUBLIC_MODE, SECRET_MODE, replace_bytes, replace_file};
-pub(crate) use x509::{API_CA_PREFIX, FIRST_RAFT_CA_SUFFIX, RAFT_CA_PREFIX};
+pub(crate) use x509::{API_CA_PREFIX, FIRST_RAFT_CA_SUFFIX, RAFT_CA_PREFIX, issuers_of};
 pub use x509::{Certificate, to_pem};
 
 /// The most predecessors that a Raft CA stays linked to. rustls accepts six intermediate certificates.

@@ -10,6 +10,7 @@ mod files;
 mod join;
 mod key_directory;
 mod kubernetes;
+mod last_known;
 mod pki;
 mod plan;
 mod ports;
@@ -24,6 +25,8 @@ pub use join::plan_joins;
 #[doc(hidden)]
 pub use key_directory::KeyDirectory;
 pub use kubernetes::{SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file};
+#[doc(hidden)]
+pub use last_known::LastKnown;
 pub use plan::{API_PORT, ClusterPlan, METRICS_PORT, ReplicaPlan};
 #[doc(hidden)]
 pub use ports::FixedPorts;

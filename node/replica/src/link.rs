@@ -16,6 +16,7 @@
 //! * `channel_verifier` finds the channels that may carry hold invoices, and `slot_reporter` records their HTLC slots.
 //! * `reach` calculates the liquidity that payers can use, and `view` gives it and the connection to the API.
 //! * `refusals` remembers the HTLCs that a link failed back. `journal` writes receipts to the proxy's journal.
+//! * `start_check` lets the cluster serve once the proxies have confirmed its state.
 //! * `lnd_calls` has the LND calls other than the interceptor stream, and `spans` has the tracing spans.
 
 mod assign;
@@ -31,14 +32,15 @@ mod reach;
 mod refusals;
 mod slot_reporter;
 mod spans;
+mod start_check;
 mod status;
 mod supervisor;
 mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub use journal::{
-    FenceView, JournalView, KnownHtlcs, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap,
-    is_provable, log_position,
+    FenceView, JournalView, KnownHtlcs, gap_cause, gap_matters, is_late_bootstrap, is_provable,
+    lacked_event_ms, log_position, tail_ms,
 };
 pub use links::Links;
 pub(crate) use lnd_calls::tips::old_block_age;

@@ -128,6 +128,8 @@ pub const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/ResolveHtlc", OPERATE),
     rpc("/mux.v1.ClusterService/UpdateSettings", OPERATE),
     rpc("/mux.v1.ClockService/ConfirmTime", OPERATE),
+    rpc("/mux.v1.RecoveryService/ResumeCluster", OPERATE).without_quorum(),
+    rpc("/mux.v1.RecoveryService/ConfirmRecoveryFile", OPERATE),
     // A backup contains the whole state. Its route is a POST, because the console's GETs are not audited.
     rpc("/mux.v1.ClusterService/SaveBackup", OPERATE).post("/mux/v1/backup").without_quorum().long_lived(),
     rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),
@@ -416,6 +418,12 @@ impl Rpc {
         let may_write = self.permissions.unwrap_or_default().iter().any(|(_, action)| *action != "read");
         let is_read = self.permissions == Some(SIGN_MESSAGES) || matches!(self.rest, Some((Verb::Get, _)));
         self.needs_quorum && may_write && !is_read
+    }
+
+    /// Returns whether the RPC reads or changes invoices. Those about outgoing payments always need a quorum.
+    #[doc(hidden)]
+    pub fn is_about_invoices(&self) -> bool {
+        self.permissions.unwrap_or_default().iter().any(|(entity, _)| *entity == "invoices")
     }
 
     /// Returns whether a session token is valid for this RPC. A session can neither bake a macaroon nor renew itself.

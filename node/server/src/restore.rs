@@ -14,7 +14,7 @@ mod report;
 mod takeover;
 mod time;
 
-pub use journals::{JournalCopy, JournalSources};
+pub use journals::{FileCheck, JournalCopy, JournalSources};
 #[doc(hidden)]
 pub use recovery::{PaymentSink, Recovered, RecoveryOptions};
 
@@ -22,8 +22,7 @@ use crate::server::{NodeConfig, TestOverrides};
 use anyhow::bail;
 use mux_raft::archive::DiskArchives;
 use mux_raft::backup::{
-    BackupHeader, BackupSource, ReplayLimit, RestoreError, RestorePlan, RestoredMember, VerifiedBackup,
-    restore_members,
+    BackupHeader, ReplayLimit, RestoreError, RestorePlan, RestoredMember, VerifiedBackup, restore_members,
 };
 use mux_raft::clock::OffsetClock;
 use mux_raft::store::SledEngine;
@@ -84,7 +83,8 @@ pub fn restore_with_copies(
         security,
         keyring: config.keyring(Arc::new(ClusterKeys::derive(&security.seed(config)?))),
         seed_source: &security.seed_source(config),
-        backup: &backup,
+        backup: &VerifiedBackup::new(&backup).map_err(|error| error.to_string())?,
+        check_files: None,
         copies,
         options: RecoveryOptions {
             void_open,
@@ -106,7 +106,8 @@ pub struct RestoreRequest<'a> {
     pub keyring: Arc<Keyring>,
     /// Where the seed is from, for messages.
     pub seed_source: &'a str,
-    pub backup: &'a dyn BackupSource,
+    pub backup: &'a VerifiedBackup<'a>,
+    pub check_files: Option<FileCheck<'a>>,
     pub copies: &'a [Box<dyn JournalCopy>],
     pub options: RecoveryOptions,
     pub overrides: TestOverrides,
@@ -124,11 +125,10 @@ impl RestoreRequest<'_> {
     pub fn run(&self) -> anyhow::Result<RestoreReport> {
         let members = self.members()?;
         self.keyring.reload()?;
-        let backup = VerifiedBackup::new(self.backup).map_err(anyhow::Error::msg)?;
-        self.check_label(&backup.summary.header)?;
+        self.check_label(&self.backup.summary.header)?;
         let (mut options, mut divergence) = (self.options, None);
         loop {
-            match self.attempt(&backup, &members, options, divergence.as_deref()) {
+            match self.attempt(&members, options, divergence.as_deref()) {
                 // The archive has the entries of the failed replay, so the restore starts again.
                 Err(error @ RestoreError::Diverged { verified, .. }) if verified < options.replay.index => {
                     (options.replay.index, divergence) = (verified, Some(error.to_string()));
@@ -198,7 +198,6 @@ impl RestoreRequest<'_> {
 
     fn attempt(
         &self,
-        backup: &VerifiedBackup<'_>,
         members: &[RestoredMember],
         options: RecoveryOptions,
         divergence: Option<&str>,
@@ -226,12 +225,13 @@ impl RestoreRequest<'_> {
             keys,
             keyring: Some(Arc::clone(&self.keyring)),
             copies: self.copies,
+            check_files: self.check_files,
         };
         let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));
         let mut found = None;
         let storage = (&SledEngine::opener() as _, &DiskArchives as _);
         let summary =
-            restore_members((&plan, &members[1..]), backup, storage, &mut |state, archive, dir| {
+            restore_members((&plan, &members[1..]), self.backup, storage, &mut |state, archive, dir| {
                 let mut list = PaymentList::create(dir).map_err(failed)?;
                 // On its own thread, because the caller may be inside a runtime. The worker answers the proxies' pings.
                 let recover = || {

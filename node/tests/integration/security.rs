@@ -7,6 +7,7 @@ mod budgets;
 mod closed_output;
 mod definition;
 mod keys;
+mod recovery_file;
 
 use crate::process_support::{DEADLINE, Process, plan, until};
 use muxd::init::{ClusterFiles, write_cluster};

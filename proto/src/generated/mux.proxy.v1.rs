@@ -249,6 +249,10 @@ pub struct CheckFenceRequest {
     /// Whether the caller has decided a settle at this node. If the verdict is CURRENT, every takeover starts its wait again.
     #[prost(bool, tag = "5")]
     pub has_settled: bool,
+    /// Whether a proxy has admitted the caller's generation before. It then does not yield to an older one that has a quorum,
+    /// unless a reset of this fence has dismissed it.
+    #[prost(bool, tag = "6")]
+    pub has_fenced: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FenceStatus {

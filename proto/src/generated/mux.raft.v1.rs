@@ -392,6 +392,40 @@ pub struct ClockResponse {
 pub struct StandingRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
+    /// Absent before version 0.10.0.
+    #[prost(message, optional, tag = "2")]
+    pub history: ::core::option::Option<History>,
+}
+/// Whether the cluster is suspended. This is also the stored format of the file `suspension`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Suspension {
+    /// Counts the suspensions and their liftings.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// Why the cluster is suspended. Empty if it is not.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// Whether the cause is a restore, and not outdated data.
+    #[prost(bool, tag = "3")]
+    pub is_superseded: bool,
+    /// Whether a proxy has stored a head at this revision.
+    #[prost(bool, tag = "4")]
+    pub expects_head: bool,
+    /// Whether a proxy's fence has ever admitted this restored cluster.
+    #[prost(bool, tag = "5")]
+    pub has_fenced: bool,
+}
+/// What a replica knows about the history of its state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct History {
+    #[prost(message, optional, tag = "1")]
+    pub suspension: ::core::option::Option<Suspension>,
+    /// Whether the replica has learned that its state is current.
+    #[prost(bool, tag = "2")]
+    pub serves: bool,
+    /// The head of its applied state, in postcard.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub head: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeSeatRequest {
@@ -512,6 +546,9 @@ pub struct StandingResponse {
     pub disk_headroom_bytes: ::core::option::Option<u64>,
     #[prost(uint64, tag = "31")]
     pub disk_reserve_bytes: u64,
+    /// Absent before version 0.10.0.
+    #[prost(message, optional, tag = "32")]
+    pub history: ::core::option::Option<History>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoterSet {

@@ -31,6 +31,7 @@
 //! * `MemberHandler` (`member_slots`): replacing and retiring replicas. `DesiredMembers` (`desired_members`): the
 //!   desired members. `ReplicaStoreRegistry` (`stores`): the binding of replicas to data directories.
 //! * `Recovery` ([`recovery`]): the numbers and invoices from before a restore. [`receipt`] has the journals' records.
+//!   `TermIds` ([`history`]): the ids that tell this history from a rolled-back one.
 //! * `ApplicationHandler` ([`applications`], `raised_indexes`): the applications that share the cluster. `Ownership`
 //!   (`ownership`): the indexes and totals of their records. [`ScopedState`] (`scoped`): what one of them sees.
 //! * `Ledger` (`ledger`): the amounts of all payments, which retention keeps.
@@ -65,6 +66,7 @@ mod front_nodes;
 pub mod gate;
 mod handlers;
 mod heights;
+pub mod history;
 mod index;
 mod invariants;
 #[doc(hidden)]

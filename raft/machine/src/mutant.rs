@@ -125,6 +125,15 @@ mutants! {
     RestoreIgnoresLateJournal "restore-ignores-late-journal" "A journal that turns up after the restore closes its gap, but its receipts are not read.",
     FenceAdmitsOlder "fence-admits-older" "A proxy serves a cluster that a restore has replaced.",
     FenceIgnoresQuorum "fence-ignores-quorum" "A proxy lets a restore take over from a cluster that has a quorum.",
+    RestoreTrustsUnexplained "restore-trusts-unexplained" "A restored cluster lets a second HTLC pay an invoice whose pending HTLC no record explains.",
+    RestoreTrustsBranch "restore-trusts-branch" "A restore reports no gap for a backup of a rolled-back cluster.",
+    HeadIgnoresTermIds "head-ignores-term-ids" "A head counts as reached as soon as the cluster has reached its index and log time.",
+    HeadNotCompared "head-not-compared" "A cluster ignores a proxy's head that its history lacks.",
+    HeadNotAwaited "head-not-awaited" "A cluster serves after a restart of all replicas, although no proxy has answered.",
+    HeadWithoutBarrier "head-without-barrier" "A replica that only lags behind a proxy's head suspends the cluster.",
+    SuspensionNotStored "suspension-not-stored" "A replica forgets at its next start that the cluster is suspended.",
+    FollowsOlderLeader "follows-older-leader" "A replica takes entries from a leader that lacks some of its committed entries.",
+    FenceYieldsToOlder "fence-yields-to-older" "A proxy that has lost its fence prefers a replaced cluster with a quorum to the restored one.",
 }
 
 impl Mutant {

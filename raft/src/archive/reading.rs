@@ -112,14 +112,13 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_receipt(&self, hash: &PaymentHash) -> Result<Option<Receipt>, ArchiveUnreadable> {
-        let (found, origin, tip) =
-            self.read(|state| (state.receipt(hash), state.origin(), *state.archive_tip()));
+        let (found, head, tip) = self.read(|state| (state.receipt(hash), state.head(), *state.archive_tip()));
         if found.is_some() {
             return Ok(found);
         }
         let Some(archived) = self.archive().invoice(&tip, hash)? else { return Ok(None) };
         let parts = self.find_parts(&archived.invoice)?;
-        Ok(Some(self.read(|state| state.receipt_of(origin, archived, parts))))
+        Ok(Some(self.read(|state| state.receipt_of(head, archived, parts))))
     }
 
     /// Returns an HTLC from memory or the archive. May block on disk I/O.

@@ -4,8 +4,9 @@ use super::recent_hashes::RecentHashes;
 use super::{Archive, MemoryArchive};
 use crate::machine::State;
 use crate::machine::credential_key::KeyPhase;
+use crate::suspension::Suspension;
 use crate::types::LogIndex;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -19,6 +20,9 @@ pub struct StateCell {
     applied: watch::Sender<LogIndex>,
     hashes: RecentHashes,
     awaited: watch::Sender<LogIndex>,
+    suspension: Suspension,
+    /// The state before the blank entries that were applied while the replica awaited the proxies, until a command follows.
+    before_blanks: Mutex<Option<State>>,
 }
 
 impl Default for StateCell {
@@ -39,6 +43,8 @@ impl StateCell {
             applied,
             hashes: RecentHashes::default(),
             awaited: watch::Sender::new(0),
+            suspension: Suspension::default(),
+            before_blanks: Mutex::default(),
         }
     }
 
@@ -60,6 +66,31 @@ impl StateCell {
     #[must_use]
     pub fn archive(&self) -> &Arc<dyn Archive> {
         &self.archive
+    }
+
+    /// Returns whether the cluster may act on this state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn suspension(&self) -> &Suspension {
+        &self.suspension
+    }
+
+    /// Notes the kind of the entry or snapshot that is about to be applied to `state`.
+    pub(crate) fn note_next(&self, state: &State, is_blank: bool) {
+        let mut kept = self.before_blanks.lock();
+        if !is_blank {
+            *kept = None;
+        } else if kept.is_none() && self.suspension.awaits_proxies() {
+            *kept = Some(state.for_backup());
+        }
+    }
+
+    /// Returns a copy of the state for a backup. A rolled-back cluster elects leaders before it notices. Without their blank
+    /// entries, its backup is one of the lost history, on which a restore can replay the Raft log.
+    pub(crate) fn for_backup(&self) -> State {
+        let state = self.state.read();
+        let kept = self.before_blanks.lock().clone().filter(|_| self.suspension.awaits_proxies());
+        kept.unwrap_or_else(|| state.for_backup())
     }
 
     /// Returns the state hashes after recent entries, for comparison with other replicas.

@@ -1,5 +1,6 @@
 //! Merges the records of all journals into the latest version of each invoice.
 
+use super::branches::Branches;
 use super::replay::{LogReplay, ReplayLimit};
 use super::restore::RestoreError;
 use super::scratch::{Map, ScratchDatabase};
@@ -7,7 +8,7 @@ use crate::machine::State;
 use crate::machine::clock::Calendar;
 use crate::machine::model::{Invoice, InvoiceState};
 use crate::machine::receipt::{ClusterRecord, JournalRecord, Receipt, RecordOrigin};
-use crate::machine::recovery::{RestoreGap, Takeover};
+use crate::machine::recovery::{PendingHtlc, RestoreGap, Takeover};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -41,6 +42,14 @@ pub struct RecoveredBooks {
     /// Whether the cluster still writes to the journals, so that one may be ahead of another.
     #[doc(hidden)]
     pub is_cluster_running: bool,
+    /// Whether the backup's generation has had another history.
+    #[doc(hidden)]
+    pub branches: Branches,
+    /// The pending HTLCs that are all that a proxy's downtime may hide.
+    #[doc(hidden)]
+    pub unexplained: BTreeMap<NodePubkey, Vec<PendingHtlc>>,
+    /// Whether a later generation has refused all earlier invoices.
+    pub(super) follows_voiding: bool,
     backup_calendar: Calendar,
     /// The latest calendar that continues the backup's, with its origin.
     calendar: (RecordOrigin, Calendar),
@@ -73,6 +82,9 @@ impl RecoveredBooks {
             highest_number: backup.last_numbers().into_iter().fold(last_sequence, u64::max),
             highest_settle_index: 0,
             follows_gaps: false,
+            branches: Branches::default(),
+            unexplained: BTreeMap::new(),
+            follows_voiding: false,
             backup_calendar: backup.calendar().clone(),
             calendar: (origin, backup.calendar().clone()),
         }
@@ -132,6 +144,7 @@ impl RecoveredBooks {
             {
                 self.calendar = (origin, calendar);
             }
+            JournalRecord::Voided(_) => self.follows_voiding |= origin.generation > self.backup.generation,
             JournalRecord::Receipt(_) | JournalRecord::Cluster(_) | JournalRecord::Calendar(..) => {}
         }
         Ok(())

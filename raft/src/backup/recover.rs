@@ -1,6 +1,7 @@
 //! Applies the merged receipts to a backup's state and archive, and starts a new generation.
 
 use super::books::{RECEIPTS, RecoveredBooks};
+use super::branches::ABANDONED_BRANCH;
 use super::replay::REPLAYED;
 use super::restore::{RestoreError, failed, void_open};
 use super::scratch::{Map, ScratchDatabase};
@@ -64,6 +65,8 @@ impl RecoveredBooks {
             gap.to_ms = gap.to_ms.saturating_add(corrected_ms).min(now_ms).max(gap.to_ms);
         }
         let base = self.base(now_ms, rng)?;
+        // Applications may have been told that the earlier invoices are canceled.
+        let void = void || self.follows_voiding;
         let awaits_journal = self.begin_lineage(state);
         let scratch = &self.scratch;
         let mut installer = Installer {
@@ -114,8 +117,9 @@ impl RecoveredBooks {
         state.expect_late_payments(if awaits_journal { missing } else { 0 });
         self.infer_gaps(missing, awaits_journal, now_ms);
         state.set_gaps(self.gaps, self.cursors);
+        self.unexplained.iter().for_each(|(node, htlcs)| state.note_unexplained(*node, htlcs));
         state.repeat_corrections(&calendar);
-        state.date_invoices_in_doubt(self.latest_ms);
+        state.date_undetermined_invoices(self.latest_ms);
         if void {
             state.refuse_earlier_invoices();
         }
@@ -171,6 +175,9 @@ impl RecoveredBooks {
         };
         for (node, alias) in self.front_nodes.iter().filter(|(node, _)| !self.cursors.contains_key(node)) {
             self.gaps.push(gap(Some(*node), alias, "the configuration does not list this front node"));
+        }
+        if let Some(from_ms) = self.branches.abandoned_ms {
+            self.gaps.push(RestoreGap { from_ms, ..gap(None, "", ABANDONED_BRANCH) });
         }
         if missing > 0 && self.gaps.is_empty() && !self.is_cluster_running {
             self.gaps.push(gap(None, "", &format!("at least {missing} settle indexes have no receipt")));

@@ -238,7 +238,7 @@ mod tests {
                 state.apply(entry.at, None, &MemoryArchive::default()).unwrap();
             }
             let (state_hash, definition) = (Some(state.chain_hash()), Some(state.definition().digest()));
-            LogChunk { generation: 0, parent: None, entries, state_hash, definition }
+            LogChunk { generation: 0, parent: None, entries, state_hash, definition, last_command: None }
         };
         [1, 3, 5, 7].map(chunk).into()
     }
@@ -273,7 +273,14 @@ mod tests {
             let envelope = Envelope { format: command.level(), time_ms: 0, request_id: None, command };
             let command = Some(postcard::to_stdvec(&envelope).unwrap());
             let entries = vec![CopiedEntry { at: LogPosition { term: 1, index: 5 }, command }];
-            let chunk = LogChunk { generation, parent: None, entries, state_hash: None, definition: None };
+            let chunk = LogChunk {
+                generation,
+                parent: None,
+                entries,
+                state_hash: None,
+                definition: None,
+                last_command: None,
+            };
             replay.add(&chunk, 0).unwrap();
         }
         assert_eq!(*replay.payers(), BTreeSet::from(nodes));

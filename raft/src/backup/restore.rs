@@ -125,6 +125,10 @@ impl<'a> VerifiedBackup<'a> {
     pub fn new(source: &'a dyn BackupSource) -> Result<Self, BackupError> {
         Ok(Self { source, summary: reader::inspect_source(source)? })
     }
+
+    pub fn path(&self) -> &Path {
+        self.source.path()
+    }
 }
 
 /// A replica that starts with the restored state, like the one in the [`RestorePlan`].

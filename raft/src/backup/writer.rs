@@ -3,7 +3,6 @@ use super::format::{
 };
 use crate::archive::Archive;
 use crate::consensus::StateCell;
-use crate::machine::State;
 use crate::machine::archive::ArchiveUnreadable;
 use crate::types::ReplicaId;
 use std::collections::VecDeque;
@@ -35,7 +34,7 @@ impl BackupFrames {
         now_ms: u64,
     ) -> Self {
         // Copy the state, so that `apply` does not have to wait for the encoding.
-        let state = cell.read(State::for_backup);
+        let state = cell.for_backup();
         let header = BackupHeader {
             cluster_id,
             label,

@@ -103,6 +103,11 @@ impl LogStore {
         self.memory.read().last().map(position)
     }
 
+    /// See [`InMemoryLog::is_contradicted`].
+    pub(crate) fn is_contradicted(&self, leader_term: u64, ids: impl Iterator<Item = LogId>) -> bool {
+        self.memory.read().is_contradicted(leader_term, ids)
+    }
+
     /// Returns the index of the last entry that would have to be purged for the rest to fit in `bytes_max`.
     pub(crate) fn last_beyond(&self, bytes_max: u64) -> Option<LogIndex> {
         self.memory.read().last_beyond(bytes_max)

@@ -82,6 +82,17 @@ impl InMemoryLog {
         self.slots_in(id.index..=id.index).any(|slot| slot.entry.log_id == id)
     }
 
+    /// Returns whether a leader with this term has other entries than the committed ones here. Raft rules that out, unless a
+    /// majority has lost writes.
+    pub(super) fn is_contradicted(&self, leader_term: u64, ids: impl Iterator<Item = LogId>) -> bool {
+        let is_current = self.vote.is_none_or(|vote| vote.leader_id.term <= leader_term);
+        // While a snapshot is installed, the log does not lead to the commit position.
+        self.committed
+            .max(self.purged)
+            .filter(|last| is_current && self.has(*last))
+            .is_some_and(|last| ids.take_while(|id| id.index <= last.index).any(|id| !self.has(id)))
+    }
+
     /// Returns the log id of the last entry, or of the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         self.slots.back().map(|slot| slot.entry.log_id).or(self.purged)

@@ -2,14 +2,17 @@ use super::archive_fetch::ArchiveFetcher;
 use super::guard::{CallerCredentials, PeerAuthorizer};
 use super::incoming_snapshot::IncomingSnapshot;
 use super::participation::ParticipationGate;
+use crate::archive::state_cell::StateCell;
 use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::codec::{CodecError, wire};
 use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
+use crate::mutant::{Mutant, planted};
 use crate::raft_types::{TypeConfig, log_field};
 use crate::snapshot::{Raft, Snapshot};
 use crate::snapshot::{SnapshotDirectory, SnapshotError};
+use crate::suspension::MarkCause;
 use crate::types::ReplicaId;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
@@ -69,6 +72,7 @@ impl LeaderContact {
 pub(crate) struct RaftService {
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
+    pub(crate) cell: Arc<StateCell>,
     /// How long the disk may keep entries waiting before this replica stops responding to heartbeats. openraft would still
     /// respond, and the leader would count on a replica that cannot acknowledge anything.
     pub(crate) disk_stall_max: Duration,
@@ -98,7 +102,7 @@ impl AppendRequests {
         let next = async {
             let Some(message) = self.messages.message().await? else { return Ok(None) };
             self.transport.guard.check_link(self.source)?;
-            wire::append_from_pb(message).map(Some).map_err(malformed)
+            self.transport.accept_entries(self.source, message).map(Some)
         };
         match next.await {
             Ok(request) => request,
@@ -146,13 +150,38 @@ impl RaftService {
     ) -> Result<ReplicaId, Status> {
         let source = self.guard.check(header, caller)?;
         self.participation.check_append().inspect_err(|_| self.heard.turned_away(header))?;
-        Ok(source)
+        self.require_unmarked().map(|()| source)
+    }
+
+    fn require_unmarked(&self) -> Result<(), Status> {
+        let mark = self.cell.suspension().mark().filter(|_| !planted(Mutant::FollowsOlderLeader));
+        mark.map_or(Ok(()), |mark| Err(Status::unavailable(mark.reason)))
+    }
+
+    /// Decodes a request, and suspends the cluster if its leader lacks committed entries. openraft assumes that none does.
+    fn accept_entries(
+        &self,
+        source: ReplicaId,
+        message: pb::AppendRequest,
+    ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        let request = wire::append_from_pb(message).map_err(malformed)?;
+        let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+        if self.log.is_contradicted(request.vote.leader_id.term, ids) {
+            let reason = format!(
+                "this cluster's data is outdated: replica {source} was elected without entries that another replica has \
+                 committed, so a data directory was rolled back"
+            );
+            let suspension = self.cell.suspension();
+            suspension.suspend(suspension.revision(), MarkCause::Outdated, reason);
+        }
+        self.require_unmarked().map(|()| request)
     }
 
     /// Checks the sender and that this replica may vote.
     fn check_vote(&self, header: Option<&pb::Header>, caller: &CallerCredentials) -> Result<(), Status> {
         self.guard.check(header, caller)?;
-        self.participation.check_vote().inspect_err(|_| self.heard.turned_away(header))
+        self.participation.check_vote().inspect_err(|_| self.heard.turned_away(header))?;
+        self.require_unmarked()
     }
 }
 
@@ -178,7 +207,7 @@ impl RaftTransport for RaftService {
         let caller = self.guard.caller(&request);
         let message = request.into_inner();
         let source = self.check_append(message.header.as_ref(), &caller)?;
-        let request = wire::append_from_pb(message).map_err(malformed)?;
+        let request = self.accept_entries(source, message)?;
         let result = self.raft.append_entries(request).await.map_err(stopped)?;
         self.log.await_progress(self.disk_stall_max).await;
         if !matches!(result, Err(AppendError::HigherVote(_))) {
@@ -265,7 +294,7 @@ fn async_stream(
     let start = async move {
         let Some(first) = messages.message().await? else { return Ok(None) };
         let source = transport.check_append(first.header.as_ref(), &caller)?;
-        let first = Some(wire::append_from_pb(first).map_err(malformed)?);
+        let first = Some(transport.accept_entries(source, first)?);
         let ended_by = Arc::new(Mutex::new(None));
         let (raft, heard) = (transport.raft.clone(), Arc::clone(&transport.heard));
         let (log, disk_stall_max) = (transport.log.clone(), transport.disk_stall_max);

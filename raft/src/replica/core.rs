@@ -17,6 +17,7 @@ use crate::network::{
 };
 use crate::raft_types::TypeConfig;
 use crate::snapshot::Raft;
+use crate::suspension::AWAITS_PROXIES;
 use crate::types::{LogIndex, ReplicaId};
 use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
 use openraft::RaftMetrics;
@@ -110,7 +111,7 @@ pub(crate) struct LocalReplica {
     pub(crate) status: watch::Sender<RaftStatus>,
     /// The message for the operator, set once this replica learns that it was removed.
     pub(crate) removed: OnceLock<String>,
-    /// Why this replica acts as if it had no quorum.
+    /// Why this replica acts as if it had no quorum for the time being. A lasting cause is in `cell`.
     pub(crate) suspension: parking_lot::Mutex<Option<String>>,
 }
 
@@ -129,9 +130,21 @@ impl LocalReplica {
         self.with_metrics(|metrics| metrics.current_leader)
     }
 
+    pub(crate) fn suspension_reason(&self) -> Option<String> {
+        self.cell.suspension().mark().map(|mark| mark.reason).or_else(|| self.suspension.lock().clone())
+    }
+
+    /// Returns whether the cluster may change its state without a request.
+    pub(crate) fn may_act(&self) -> bool {
+        !self.cell.suspension().awaits_proxies() && self.suspension.lock().is_none()
+    }
+
     /// Returns the error for a call that no leader handled. Without a quorum, `last_failure` is only a symptom.
     pub(crate) fn leader_unavailable(&self, last_failure: String) -> ProposeError {
-        if self.status.borrow().quorum {
+        if let Some(reason) = self.suspension_reason() {
+            return ProposeError::Unavailable(reason);
+        }
+        if self.status.borrow().quorum || last_failure == AWAITS_PROXIES {
             return ProposeError::Unavailable(last_failure);
         }
         ProposeError::Unavailable(

@@ -60,8 +60,8 @@ pub(crate) async fn compare_states(local: Arc<LocalReplica>) {
     let mut shown = BTreeSet::new();
     loop {
         local.beat.next(COMPARE_EVERY).await;
-        if local.leader() != Some(local.id) {
-            // This replica is no longer the leader, so reset its divergence gauges.
+        if local.leader() != Some(local.id) || local.cell.suspension().awaits_proxies() {
+            // A leader whose state may be outdated must not judge the others. Reset its divergence gauges.
             shown.iter().for_each(|id| show_difference(*id, false));
             shown.clear();
         } else if let Some((index, own)) = local.cell.hashes().newest() {
@@ -137,7 +137,7 @@ pub(super) async fn compare_here(
     (index, theirs): (LogIndex, Option<StateHash>),
     judged: bool,
 ) -> Option<StateHash> {
-    if local.leader() != Some(leader) {
+    if local.leader() != Some(leader) || local.cell.suspension().mark().is_some() {
         return None;
     }
     if !judged {

@@ -2,7 +2,7 @@ use super::core::ReplicaCore;
 use super::failure_detector::LivenessStream;
 use super::members::wire;
 use super::propose::{ProposalOutcome, decode_request};
-use super::{divergence, read_rounds};
+use super::{divergence, read_rounds, suspension_keeper};
 use crate::consensus::Committed;
 use crate::network::PeerAuthorizer;
 use crate::trace::{self, TraceContext};
@@ -154,6 +154,7 @@ impl LeaderGateway for LeaderGatewayService {
         }
         let source = self.guard.check(message.header.as_ref(), &caller)?;
         self.core.membership.addresses.heard(message.header.as_ref());
+        suspension_keeper::note_history(&self.core.local, source, message.history.as_ref());
         self.core.status_for(source).await.map(Response::new)
     }
 

@@ -4,6 +4,7 @@
 //! These responses decide whether a replica is admitted, whether it was removed, and when the feature level is raised.
 
 use super::core::{GatewayClient, LocalReplica, ReplicaCore};
+use super::suspension_keeper::{note_history, own_history};
 use crate::consensus::SoftwareVersion;
 use crate::machine::level;
 use crate::network::ParticipationLevel;
@@ -202,7 +203,7 @@ async fn status_by(
         header.target = 0;
         header.target_store = Default::default();
     }
-    let message = pb::StandingRequest { header: Some(header) };
+    let message = pb::StandingRequest { header: Some(header), history: Some(own_history(local)) };
     let answer = timeout(limit, client.standing(message))
         .await
         .map_err(|_| Status::unavailable("the request timed out"))?
@@ -212,6 +213,7 @@ async fn status_by(
         })?
         .into_inner();
     local.known_peers.note(id, PeerInfo::by(&answer));
+    note_history(local, id, answer.history.as_ref());
     Ok(answer)
 }
 
@@ -291,6 +293,7 @@ impl ReplicaCore {
             front_nodes_reached: Some(pb::FrontNodesReached { nodes: reached }),
             disk_headroom_bytes: headroom.map(|headroom| headroom.bytes),
             disk_reserve_bytes: headroom.map_or(0, |headroom| headroom.reserve_bytes),
+            history: Some(own_history(&self.local)),
         })
     }
 }

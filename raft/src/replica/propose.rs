@@ -4,9 +4,11 @@ use super::leadership::{AppliedTime, LeaderTransfer};
 use super::upgrade::held_back_by;
 use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
+use crate::machine::history::TermId;
 use crate::machine::{Command, Envelope, LogPosition, RequestId};
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::LoggedCommand;
+use crate::suspension::AWAITS_PROXIES;
 use crate::trace;
 use crate::trace_step;
 use crate::types::ReplicaId;
@@ -243,16 +245,19 @@ impl Proposer {
                 "this operation needs feature level {needed}, but the cluster is at {level}: {why}"
             ));
         }
-        let time_ms = loop {
+        let (term, time_ms) = loop {
             let (leader, term) =
                 self.local.with_metrics(|metrics| (metrics.current_leader, metrics.current_term));
             if leader != Some(self.local.id) || self.transfer.is_handing_over() {
                 let leader = leader.filter(|leader| *leader != self.local.id);
                 return ProposalOutcome::NotLeader { leader, reason: "leadership is moving".into() };
             }
+            if self.local.cell.suspension().awaits_proxies() {
+                return ProposalOutcome::NotLeader { leader: None, reason: AWAITS_PROXIES.into() };
+            }
             if let Some(time_ms) = self.local.time.stamp(term, self.local.cell.read(AppliedTime::of), command)
             {
-                break time_ms;
+                break (term, time_ms);
             }
             if Instant::now() + CLOCK_PAUSE >= deadline {
                 let reason =
@@ -265,7 +270,11 @@ impl Proposer {
             let reason = "no majority of the replicas' clocks shows this time: correct them, and try again";
             return ProposalOutcome::Refused(reason.into());
         }
-        let envelope = Envelope { format: command.level(), time_ms, request_id, command: command.clone() };
+        let mut logged = command.clone();
+        if self.local.cell.read(|state| state.lacks_term_id(term)) {
+            logged = logged.with_term_id(TermId(rand::random()));
+        }
+        let envelope = Envelope { format: logged.level(), time_ms, request_id, command: logged };
         #[cfg(feature = "mutants")]
         let early = {
             let end = self.local.with_metrics(|metrics| (metrics.current_term, metrics.last_log_index));

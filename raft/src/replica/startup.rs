@@ -4,6 +4,7 @@ use super::directory::DataDirectory;
 use super::gateway::LeaderGatewayService;
 use super::leadership::LogTimeKeeper;
 use super::peer_status::KnownPeers;
+use super::suspension_keeper;
 use crate::archive::{Archive, ArchiveOpenError};
 use crate::beat::Ticker;
 use crate::blocking::{BlockingRunner, BlockingWork};
@@ -23,6 +24,7 @@ use crate::snapshot::Raft;
 use crate::snapshot::{SnapshotDirectory, SnapshotError, StateMachineAdapter};
 use crate::store::{EngineError, FORMAT_CHECK, StoreOwner};
 use crate::types::ReplicaId;
+use mux_proto::mux::raft::v1 as pb;
 use mux_proto::mux::raft::v1::archive_transfer_server::ArchiveTransferServer;
 use mux_proto::mux::raft::v1::leader_gateway_server::LeaderGatewayServer;
 use mux_proto::mux::raft::v1::raft_transport_server::RaftTransportServer;
@@ -51,6 +53,8 @@ pub(super) struct StartedReplica {
     pub(super) server: Option<JoinHandle<()>>,
     /// Shuts the server down gracefully: it accepts no new calls and closes connections once their calls have finished.
     pub(super) stop_serving: CancellationToken,
+    /// The contents of the suspension's file.
+    pub(super) suspension: pb::Suspension,
 }
 
 struct OpenedStorage {
@@ -61,20 +65,23 @@ struct OpenedStorage {
     snapshots: SnapshotDirectory,
     archive: Arc<dyn Archive>,
     tls: Option<Arc<TlsMaterial>>,
+    suspension: pb::Suspension,
 }
 
 /// Opens the storage, recovers the state and starts serving the Raft listener.
 pub(super) async fn start(
     config: ReplicaConfig,
     mut wiring: ReplicaDependencies,
+    awaits_proxies: bool,
 ) -> Result<StartedReplica, StartError> {
     check(&config)?;
     let (latch, blocking) = (FatalErrorLatch::new(), wiring.blocking.clone());
     let listener = wiring.net.is_none().then(|| bind(&config, wiring.listener.take())).transpose()?;
-    let OpenedStorage { directory, id, log, snapshots, archive, tls } =
+    let OpenedStorage { directory, id, log, snapshots, archive, tls, suspension } =
         open(&config, &wiring, latch.clone()).await?;
     continue_from_snapshot(&config, &blocking, &log, &snapshots).await?;
     let cell = Arc::new(StateCell::new(State::default(), Arc::clone(&archive)));
+    cell.suspension().begin(&suspension, awaits_proxies);
     let stores = stores(&config, id, &log, (&cell, &latch))?;
     let (net, callers) = net(wiring.net.take(), tls.as_ref())?;
     let partitions = wiring.partitions;
@@ -132,7 +139,7 @@ pub(super) async fn start(
     let server = listener.zip(tls.as_ref()).map(|(listener, tls)| {
         serve(listener, tls, routes.clone(), core.local.latch.clone(), stop_serving.clone())
     });
-    Ok(StartedReplica { core, directory, snapshots, tls, routes, server, stop_serving })
+    Ok(StartedReplica { core, directory, snapshots, tls, routes, server, stop_serving, suspension })
 }
 
 /// Builds and validates openraft's configuration. `elects` enables elections from the start.
@@ -240,6 +247,7 @@ async fn open(
         };
         let directory = DataDirectory::open(&config.data_dir)?;
         let id = directory.given_id()?.filter(|_| config.comes_back).unwrap_or(config.id);
+        let suspension = suspension_keeper::load(&config.data_dir)?;
         let _opening = OpenPanicContext::begin(&config.data_dir);
         let wrong = |reason: String| StartError::WrongStore { path: config.data_dir.clone(), reason };
         let identity = StoreOwner { cluster_id: config.cluster_id, replica: config.id };
@@ -269,7 +277,7 @@ async fn open(
                 Box::new(move || snapshots.latest_name()),
             ));
         }
-        Ok(OpenedStorage { directory, id, log, snapshots, archive, tls })
+        Ok(OpenedStorage { directory, id, log, snapshots, archive, tls, suspension })
     });
     let dir = dir.display();
     opened
@@ -308,6 +316,7 @@ fn routes(core: &Arc<ReplicaCore>, guard: PeerAuthorizer, snapshots: &SnapshotDi
     let transport = RaftService {
         raft: core.local.raft.clone(),
         log: core.local.log.clone(),
+        cell: Arc::clone(&core.local.cell),
         disk_stall_max: core.local.timing.election_min,
         guard: guard.clone(),
         snapshots: snapshots.clone(),

@@ -2,6 +2,7 @@ use super::core::{LocalReplica, ReplicaCore};
 use crate::consensus::{Member, RaftStatus};
 use crate::machine::level;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, Vote};
+use crate::suspension::AWAITS_PROXIES;
 use crate::types::{LogIndex, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
@@ -28,6 +29,7 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
     let mut role = role_of(&changes.borrow_watched());
     let mut applied = core.local.cell.watch();
     let mut silent = core.failover.silent.subscribe();
+    let mut suspension = core.local.cell.suspension().subscribe();
     let mut published: Option<(Instant, StatusInputs)> = None;
     let (mut poll_at, mut roles_changed_at) = (Instant::now(), Instant::now());
     let mut writes_ahead = false;
@@ -83,6 +85,7 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
             },
             Ok(()) = applied.changed() => {}
             Ok(()) = silent.changed() => {}
+            Ok(()) = suspension.changed() => published = None,
             () = sleep_until(poll_at) => {}
         }
     }
@@ -159,11 +162,13 @@ impl StatusInputs {
     }
 }
 
-/// Returns whether this replica appears to be in contact with a quorum.
+/// Returns whether this replica appears to be in contact with a quorum, and is not suspended.
 fn has_quorum(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) -> bool {
-    if local.suspension.lock().is_some() {
-        false
-    } else if metrics.state == ServerState::Leader {
+    local.may_act() && hears_quorum(local, metrics)
+}
+
+fn hears_quorum(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) -> bool {
+    if metrics.state == ServerState::Leader {
         let acked =
             metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= local.timing.election_max);
         acked || metrics.membership_config.voter_ids().eq([local.id])
@@ -233,6 +238,8 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
     let (last_log_index, committed) = ends(metrics, applied);
     let silent = if is_leader { core.failover.silent.borrow().clone() } else { BTreeSet::new() };
     let alive = core.local.latch.reason().is_none() && core.local.removed.get().is_none();
+    let comparing = (core.local.cell.suspension().awaits_proxies() && hears_quorum(&core.local, metrics))
+        .then(|| AWAITS_PROXIES.to_owned());
     RaftStatus {
         id: core.local.id,
         term: metrics.current_term,
@@ -250,7 +257,10 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
         leaving: core.leaving.known(core.local.id),
         silent,
         refusals: refusals(&core.local, metrics),
-        waits: loss.or_else(|| core.founding.waits()).or_else(|| core.local.suspension.lock().clone()),
+        waits: loss
+            .or_else(|| core.local.suspension_reason())
+            .or_else(|| core.founding.waits())
+            .or(comparing),
         removed: core.local.removed.get().cloned(),
         fatal: core.local.latch.exit_reason(),
     }

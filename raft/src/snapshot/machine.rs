@@ -115,6 +115,7 @@ impl StateMachineAdapter {
                     results.push(Default::default());
                     break;
                 }
+                self.cell.note_next(state, entry.envelope.is_none() && entry.membership.is_none());
                 let applied = state.apply(at, entry.envelope.as_deref(), archive.as_ref());
                 match applied.and_then(|applied| keep_archived(archive.as_ref(), applied)) {
                     Ok(applied) => {
@@ -288,6 +289,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         });
         let (meta, state) = installed.await?;
         self.cell.write(|current| {
+            self.cell.note_next(current, false);
             *current = state;
             self.cell.hashes().reset(current.applied().index, current.chain_hash());
             self.cell.note_awaited(current.applied().index);

@@ -13,7 +13,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, ProposedHtlc};
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
 use mux_raft::machine::parts::CustomRecords;
-use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand};
+use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand, TlsIssuers};
 use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State};
 use mux_raft::replica::SnapshotConfig;
 use mux_raft::types::NodePubkey;
@@ -99,7 +99,10 @@ fn commands_of_recovery() -> Vec<Command> {
     let node = support::node(2);
     let htlcs = vec![PendingHtlc { chan_id: 1, htlc_id: 2, hash: support::hash(3), expiry: 4 }];
     let commands = [
-        RecoveryCommand::NotePending { node, htlcs },
+        RecoveryCommand::NotePending { node, htlcs: htlcs.clone() },
+        RecoveryCommand::NoteUnexplained { node, htlcs },
+        RecoveryCommand::NoteIssuers(TlsIssuers([[6; 8], [7; 8]])),
+        RecoveryCommand::NoteRecoveryFile(vec![TlsIssuers([[6; 8], [7; 8]])]),
         RecoveryCommand::NoteClosing { node },
         RecoveryCommand::FinishCheck { node, cursor: Some(vec![5]) },
         RecoveryCommand::AcceptGaps,

@@ -241,7 +241,7 @@ fn accepted_sets_are_never_displaced_and_a_completing_part_still_obeys_the_chann
 }
 
 #[test]
-fn a_set_in_doubt_is_never_displaced() {
+fn a_set_undetermined_is_never_displaced() {
     let mut world = cluster(2);
     world.hold(1, part(1, 0, 1, 1001));
     world.hold(2, part(1, 5, 400, 1000));
@@ -276,13 +276,17 @@ fn after_a_restore_parts_replace_the_junk_that_the_original_cluster_failed() {
     restore(&mut world);
     world.end(2, 1, FinalOutcome::Settled);
     assert_eq!(world.judge(2, part(1, 2, 300, 1000)), Verdict::Settle);
-    assert_eq!(world.propose(2, part(1, 3, 300, 1000)), HtlcReply::Stale, "the junk part is still in doubt");
+    assert_eq!(
+        world.propose(2, part(1, 3, 300, 1000)),
+        HtlcReply::Stale,
+        "the junk part is still undetermined"
+    );
     world.end(1, 0, FinalOutcome::Failed);
     assert_eq!(world.judge(2, part(1, 3, 300, 1000)), Verdict::Settle);
 }
 
 #[test]
-fn after_a_restore_a_hold_invoice_does_not_commit_to_a_part_in_doubt() {
+fn after_a_restore_a_hold_invoice_does_not_commit_to_a_part_undetermined() {
     let mut world = cluster(483);
     world.add(1, InvoiceKind::Hold, 1000);
     let half = |htlc_id| of_kind(InvoiceKind::Hold, part(1, htlc_id, 500, 1000));

@@ -17,7 +17,6 @@ mod finals;
 mod firewall;
 mod front_nodes;
 mod heights;
-mod in_doubt;
 mod intercepted;
 mod invoices;
 mod jamming;
@@ -41,6 +40,7 @@ mod settle_index;
 mod shares;
 #[path = "../machine_support/mod.rs"]
 mod support;
+mod undetermined;
 mod unpaid_archive;
 
 use mux_raft::machine::command::*;

@@ -8,7 +8,7 @@ fn restored(world: &MachineHarness) -> &RestoreStatus {
 }
 
 #[test]
-fn a_restore_without_htlcs_in_doubt_needs_no_reconciliation() {
+fn a_restore_without_htlcs_undetermined_needs_no_reconciliation() {
     let mut world = raised(1);
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
@@ -20,7 +20,7 @@ fn a_restore_without_htlcs_in_doubt_needs_no_reconciliation() {
 }
 
 #[test]
-fn before_level_4_nothing_is_decided_and_nothing_fails_while_any_htlc_is_in_doubt() {
+fn before_level_4_nothing_is_decided_and_nothing_fails_while_any_htlc_is_undetermined() {
     let mut world = MachineHarness::auto(2).at_level(3);
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);
@@ -37,7 +37,7 @@ fn before_level_4_nothing_is_decided_and_nothing_fails_while_any_htlc_is_in_doub
 }
 
 #[test]
-fn a_replayed_htlc_is_no_longer_in_doubt_and_its_set_can_complete() {
+fn a_replayed_htlc_is_no_longer_undetermined_and_its_set_can_complete() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);
@@ -130,7 +130,7 @@ fn a_payment_that_waits_for_parts_after_a_restore_still_finishes_after_a_second_
 }
 
 #[test]
-fn no_deadline_fails_a_set_in_doubt_and_a_late_proof_still_settles_it() {
+fn no_deadline_fails_a_set_undetermined_and_a_late_proof_still_settles_it() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     let mut late = part(1, 1, 300, 1000);
@@ -151,7 +151,7 @@ fn no_deadline_fails_a_set_in_doubt_and_a_late_proof_still_settles_it() {
 }
 
 #[test]
-fn a_set_in_doubt_with_a_part_on_chain_waits_for_the_resolution_of_its_other_parts() {
+fn a_set_undetermined_with_a_part_on_chain_waits_for_the_resolution_of_its_other_parts() {
     for settled in [true, false] {
         let mut world = raised(2);
         world.hold(1, part(1, 1, 400, 1000));
@@ -172,7 +172,7 @@ fn a_set_in_doubt_with_a_part_on_chain_waits_for_the_resolution_of_its_other_par
 }
 
 #[test]
-fn a_part_newer_than_the_backup_is_held_despite_expiry_while_its_set_is_in_doubt() {
+fn a_part_newer_than_the_backup_is_held_despite_expiry_while_its_set_is_undetermined() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);
@@ -201,7 +201,7 @@ fn a_part_reported_settled_after_the_restore_was_accepted_still_settles_its_set(
 }
 
 #[test]
-fn unconfirmed_htlcs_and_htlcs_of_removed_nodes_are_not_in_doubt_after_a_restore() {
+fn unconfirmed_htlcs_and_htlcs_of_removed_nodes_are_not_undetermined_after_a_restore() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     world.run(Command::RemoveFrontNode { node: node(1), force: true });
@@ -212,7 +212,7 @@ fn unconfirmed_htlcs_and_htlcs_of_removed_nodes_are_not_in_doubt_after_a_restore
 }
 
 #[test]
-fn removing_a_node_does_not_fail_a_set_whose_other_parts_are_in_doubt() {
+fn removing_a_node_does_not_fail_a_set_whose_other_parts_are_undetermined() {
     let mut world = raised(3);
     world.hold(1, part(1, 1, 400, 1000));
     world.hold(2, part(1, 1, 300, 1000));
@@ -305,7 +305,7 @@ fn final_resolutions_that_contradict_the_backup_are_reported_and_raise_alarms() 
 }
 
 #[test]
-fn accepting_the_restore_stops_waiting_for_htlcs_in_doubt() {
+fn accepting_the_restore_stops_waiting_for_htlcs_undetermined() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);

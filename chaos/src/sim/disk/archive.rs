@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The on-disk content of an archive, as an ordered list of operations.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ArchiveDisk {
     cluster: Option<[u8; 32]>,
     steps: Vec<ArchiveOperation>,
@@ -25,7 +25,7 @@ pub(super) struct ArchiveDisk {
     synced: usize,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum ArchiveOperation {
     Append(NewRecord),
     StartAt(u64, [u8; 32]),

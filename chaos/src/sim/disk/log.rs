@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The on-disk content of a Raft log.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LogDisk {
     owner: Option<(StoreOwner, [u8; 16])>,
     synced: LogContents,

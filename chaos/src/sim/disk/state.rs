@@ -32,6 +32,10 @@ pub(super) struct DiskState {
     tears: bool,
 }
 
+/// The contents of a disk at one moment.
+#[derive(Debug)]
+pub struct DiskImage(LogDisk, ArchiveDisk);
+
 /// The health of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskHealth {
@@ -161,6 +165,19 @@ impl SimDisk {
         let mut state = self.state();
         state.archive = ArchiveDisk::default();
         state.log.wipe()
+    }
+
+    /// Returns a copy of the contents.
+    #[must_use]
+    pub fn image(&self) -> DiskImage {
+        let state = self.state();
+        DiskImage(state.log.clone(), state.archive.clone())
+    }
+
+    /// Replaces the contents. The disk must not be in use.
+    pub fn put_back(&self, DiskImage(log, archive): DiskImage) {
+        let mut state = self.state();
+        (state.log, state.archive) = (log, archive);
     }
 
     /// Returns the events in the durable part of the Raft log since the previous call.

@@ -19,7 +19,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 /// The number of times that a user tries one withdrawal.
 const TRIES_MAX: usize = 3;
 
-/// The values of `timeout_seconds`. Most are short, because the wait for a fence includes the timeout.
+/// The values of `timeout_seconds`. Most are short, because the wait for a cutoff includes the timeout.
 const TIMEOUTS_S: [i32; 8] = [1, 2, 3, 3, 3, 5, 10, 0];
 
 /// The time for which an application usually waits for a call's result.

@@ -5,12 +5,14 @@
 //! * `shop`, `subscriber`: the applications and their payers.
 //! * `faults`: the faults around the disaster, and the gaps that they may cause.
 //! * `operator`: backups and restores. `old_cluster`: what the lost cluster had, and the return of its majority.
+//! * `rollback`: volumes from a snapshot, before the replicas are lost.
 //! * `audit`: the end of a run, which collects the records for [`crate::check::disaster`].
 
 mod audit;
 mod faults;
 mod old_cluster;
 mod operator;
+mod rollback;
 mod shop;
 mod subscriber;
 
@@ -19,7 +21,7 @@ use super::load::ProposalRecord;
 use super::replica_host::{ReplicaHost, RunningReplica, SharedReplicaConfig, api_of};
 use super::{CHECK_INTERVAL, PaymentCounts, RunOutcome};
 use crate::sim::coverage::Coverage;
-use crate::sim::host::{Host, HostId};
+use crate::sim::host::{CrashKind, Host, HostId};
 use crate::sim::lnd::{LndHost, SimChain};
 use crate::sim::net::{NetConditions, NetEndpoint, Network};
 use crate::sim::swarm::RunConfig;
@@ -85,6 +87,7 @@ pub struct Disaster {
     /// The gaps that have been logged.
     gaps: Vec<RestoreGap>,
     old: OldCluster,
+    rollback: Option<rollback::Rollback>,
 }
 
 /// Returns the configuration of an ordinary run, without its faults and background load, and with proxies.
@@ -154,6 +157,7 @@ impl Disaster {
             backups: Vec::new(),
             gaps: Vec::new(),
             old: OldCluster::default(),
+            rollback: None,
         }
     }
 
@@ -222,6 +226,10 @@ impl Disaster {
         let mut share = self.rng.random_range(0.3..1.0);
         for _ in 0..self.rng.random_range(1..=2) {
             self.run_with_faults(time.mul_f64(share))?;
+            if Self::rolls_back(self.config.seed) {
+                self.await_fencing()?;
+                self.roll_back(time.mul_f64(share))?;
+            }
             self.lose_all_replicas()?;
             let backup = self.choose_backup();
             self.restore(backup)?;
@@ -237,18 +245,23 @@ impl Disaster {
         self.network.tick(now, until);
         self.lnds.iter_mut().for_each(|lnd| lnd.step(now, until));
         self.clients.step(now, until);
-        for host in &mut self.hosts {
-            host.step(now, until);
-            host.seen();
-            if let Some(reason) = host.take_stopped() {
-                return Err(format!("replica {} stopped unexpectedly: {reason}", host.id()));
+        for at in 0..self.hosts.len() {
+            self.hosts[at].step(now, until);
+            self.hosts[at].seen();
+            if let Some(reason) = self.hosts[at].take_stopped() {
+                if !self.is_told_of_old_volume(at, &reason) {
+                    return Err(format!("replica {} stopped unexpectedly: {reason}", self.hosts[at].id()));
+                }
+                self.hosts[at].end(CrashKind::Killed);
             }
         }
+        self.check_suspensions()?;
         self.step_old_majority(now, until)?;
         self.now = until;
         self.note_states();
         if until.is_multiple_of(CHECK_INTERVAL) {
             self.track_health();
+            self.resume_after_wipe();
             self.note_gaps()?;
         }
         panics::take().map_or(Ok(()), Err)

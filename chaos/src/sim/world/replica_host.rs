@@ -1,5 +1,5 @@
 use super::{fault_points::FaultPointCrash, front_nodes::FrontNodeConfig, load::ProposalRecord};
-use crate::sim::disk::{SimDisk, UnsyncedWrites};
+use crate::sim::disk::{DiskImage, SimDisk, UnsyncedWrites};
 use crate::sim::host::{CrashKind, Host, HostClock, HostId};
 use crate::sim::net::{NetEndpoint, Network, SimRaftConnector, SimWebhookConnector};
 use crate::sim::swarm::{FaultKind, RunConfig};
@@ -11,6 +11,7 @@ use mux_raft::replica::{
     BootstrapMarker, BootstrapPolicy, Replica, ReplicaConfig, ReplicaDependencies, SnapshotConfig, Timing,
     TlsPaths,
 };
+use mux_raft::testing::copy_dir;
 use mux_raft::types::{LogIndex, ReplicaId, StoreId};
 use muxd::NodeWiring;
 use muxd::link::Links;
@@ -272,6 +273,17 @@ impl ReplicaHost {
         let _ = std::fs::remove_dir_all(self.cluster.data_dir(self.seat));
     }
 
+    /// Copies the disk and the data directory, as a volume snapshot does.
+    pub(super) fn copy_volume(&self) -> std::io::Result<DiskImage> {
+        copy_dir(&self.data_dir(), &self.data_dir().with_extension("copy")).map(|()| self.disk.image())
+    }
+
+    /// Returns to the time of [`Self::copy_volume`]. The process must be down.
+    pub(super) fn put_back(&self, image: DiskImage) -> std::io::Result<()> {
+        self.disk.put_back(image);
+        copy_dir(&self.data_dir().with_extension("copy"), &self.data_dir())
+    }
+
     pub(super) fn lost(&self) -> &[StoreId] {
         &self.lost
     }
@@ -487,7 +499,7 @@ impl ReplicaProcess {
             feature_level_max: self.feature_level_max,
             ..ReplicaDependencies::default()
         };
-        let replica = Replica::start_with(self.config, wiring).await;
+        let replica = Replica::start_awaiting_proxies(self.config, wiring).await;
         let replica = replica.map_err(|error| format!("cannot start the replica: {error}"))?;
         let admit = SimRaftConnector::admit(move |host| self.running.lock().get(&host).copied());
         port.listen(&address_of(seat), replica.routes(), Arc::clone(&admit));

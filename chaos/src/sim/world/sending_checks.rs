@@ -10,7 +10,7 @@ use mux_raft::types::PaymentHash;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The time limit for all outgoing payments to end. It covers a delayed request, its fence, and further attempts whose
+/// The time limit for all outgoing payments to end. It covers a delayed request, its cutoff, and further attempts whose
 /// HTLCs the network holds.
 const END_WITHIN: Duration = Duration::from_secs(300);
 

@@ -53,7 +53,7 @@ pub(super) fn arm_sender_trap(env: &Environment, is_armed: bool) -> bool {
     env.sending.as_ref().inspect(|sending| sending.trap.set_armed(is_armed)).is_some()
 }
 
-/// Kills or pauses a replica that is about to send a request. A long pause outlasts the request's fence.
+/// Kills or pauses a replica that is about to send a request. A long pause outlasts the request's cutoff.
 pub(super) fn stop_caught_sender(supervisor: &mut Supervisor<'_>) {
     let Some(host) = supervisor.env.sending.as_ref().and_then(|sending| sending.trap.take_caught()) else {
         return;
@@ -70,7 +70,7 @@ pub(super) fn stop_caught_sender(supervisor: &mut Supervisor<'_>) {
 }
 
 /// Draws a delay with probability `chance`. A short one is within a macaroon's lifetime, and a long one can outlast
-/// the fence.
+/// the cutoff.
 fn draw_delay_ms(rng: &mut StdRng, chance: f64) -> u64 {
     if !rng.random_bool(chance) {
         return 0;

@@ -61,7 +61,7 @@ impl Cluster {
         backup: &Path,
         flags: &[&str],
     ) -> Result<CommandOutput, ClusterError> {
-        let (file, dir) = (self.dir().join("recovery.toml"), self.dir().join("restored"));
+        let (file, dir) = (self.dir().join("recovery.toml"), self.restored_dir());
         let [file_text, dir_text, backup, source] =
             [file.as_path(), &dir, backup, &self.macaroon.with_file_name("")]
                 .map(|path| path.to_string_lossy().into_owned());
@@ -89,9 +89,9 @@ impl Cluster {
     /// # Errors
     /// A replica cannot be started.
     pub fn start_restored(&mut self) -> Result<Vec<Replica>, ClusterError> {
-        let moves = self.has_running_replica();
+        let (moves, restored) = (self.has_running_replica(), self.restored_dir());
         let start = |old: &Replica| {
-            let dir = self.dir().join("restored").join(&old.name);
+            let dir = restored.join(&old.name);
             if moves {
                 let file = dir.join("muxd.toml");
                 let moved = |config: String, (former, new): (&_, _)| {
@@ -109,6 +109,80 @@ impl Cluster {
         Ok(std::mem::replace(&mut self.replicas, restored))
     }
 
+    /// Copies every replica's data directory as a volume snapshot would, while the replicas are paused.
+    ///
+    /// # Errors
+    /// A replica is not running, or a directory cannot be copied.
+    pub fn copy_volumes(&mut self) -> Result<(), ClusterError> {
+        self.replicas.iter_mut().try_for_each(|replica| replica.process.pause())?;
+        self.replicas.iter().try_for_each(|one| replace_dir(&one.dir.join("data"), &one.dir.join("copy")))?;
+        Ok(self.replicas.iter_mut().try_for_each(|replica| replica.process.resume())?)
+    }
+
+    /// Kills all replicas, and gives those at `positions` the data of [`Self::copy_volumes`].
+    ///
+    /// # Errors
+    /// A process cannot be killed, or a directory cannot be copied.
+    pub async fn put_back_volumes(&mut self, positions: &[usize]) -> Result<(), ClusterError> {
+        self.kill_replicas().await?;
+        let mut dirs = positions.iter().map(|at| &self.replicas[*at].dir);
+        Ok(dirs.try_for_each(|dir| replace_dir(&dir.join("copy"), &dir.join("data")))?)
+    }
+
+    /// Kills the replicas that are running.
+    ///
+    /// # Errors
+    /// A process cannot be killed.
+    pub async fn kill_replicas(&mut self) -> Result<(), ClusterError> {
+        for replica in &mut self.replicas {
+            if replica.process.is_running() {
+                replica.process.kill().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts all replicas, which must be down.
+    ///
+    /// # Errors
+    /// A replica cannot be started.
+    pub fn start_replicas(&mut self) -> Result<(), ClusterError> {
+        (0..self.replicas.len()).try_for_each(|at| self.restart_replica(at))
+    }
+
+    /// Waits until the status of a replica has this text, and returns the status.
+    ///
+    /// # Errors
+    /// The text does not appear in time.
+    pub async fn until_status_has(
+        &self,
+        at: usize,
+        text: &str,
+        within: Duration,
+    ) -> Result<String, ClusterError> {
+        let look =
+            || async { Some(self.muxcli(at, &["status"]).await.ok()?.out).filter(|out| out.contains(text)) };
+        Ok(until(&format!("the status of replica {} has {text:?}", self.replicas[at].id), within, look)
+            .await?)
+    }
+
+    /// Saves the state of one replica without asking the others.
+    ///
+    /// # Errors
+    /// `muxcli` fails.
+    pub async fn save_backup_without_quorum(&self, at: usize) -> Result<PathBuf, ClusterError> {
+        let backup = self.replicas[at].dir.join("last.backup");
+        let saved =
+            self.muxcli(at, &["backup", "save", "--without-quorum", &backup.to_string_lossy()]).await?;
+        if saved.done() { Ok(backup) } else { Err(ClusterError::Refused(saved.err)) }
+    }
+
+    /// Returns the directory for the next restore, which the current replicas do not use.
+    fn restored_dir(&self) -> PathBuf {
+        let first = self.dir().join("restored");
+        if self.replicas[0].dir.starts_with(&first) { self.dir().join("restored-again") } else { first }
+    }
+
     fn has_running_replica(&mut self) -> bool {
         self.replicas.iter_mut().any(|replica| replica.process.is_running())
     }
@@ -118,11 +192,7 @@ impl Cluster {
     /// # Errors
     /// A process cannot be killed, or a file cannot be changed.
     pub async fn lose_replicas(&mut self) -> Result<(), ClusterError> {
-        for replica in &mut self.replicas {
-            if replica.process.is_running() {
-                replica.process.kill().await?;
-            }
-        }
+        self.kill_replicas().await?;
         let others: Vec<_> =
             self.replicas.drain(1..).map(|other| format!("{} = \"{}\"\n", other.id, other.raft)).collect();
         let dir = &self.replicas[0].dir;
@@ -161,4 +231,13 @@ impl Cluster {
         self.restart_replica(0)?;
         Ok(restored.out)
     }
+}
+
+/// Replaces the directory `to` with a copy of `from`.
+fn replace_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+    if to.exists() {
+        std::fs::remove_dir_all(to)?;
+    }
+    let status = std::process::Command::new("cp").arg("-a").args([from, to]).status()?;
+    if status.success() { Ok(()) } else { Err(std::io::Error::other(format!("cp failed: {status}"))) }
 }

@@ -382,7 +382,7 @@ async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_sign
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits for the fence in real time; the stage `long-tests` runs it"]
-async fn slow_a_backup_from_before_a_key_rotation_is_restored_only_with_the_new_key_and_credentials() {
+async fn slow_a_backup_from_before_a_key_rotation_is_never_restored_with_the_old_credentials() {
     let mut world =
         start(NodeSource::InitialJoinFiles, |options| (options.replicas, options.lnd_proxies) = (1, true))
             .await;
@@ -401,8 +401,8 @@ async fn slow_a_backup_from_before_a_key_rotation_is_restored_only_with_the_new_
     kill_all(&mut world).await;
 
     world.step("the proxy's copy of the Raft log shows that the old recovery file lacks the key");
-    let refused = world.cluster.restore_from_file(&backup, &[]).await.unwrap();
-    assert!(refused.code == Some(64) && refused.err.contains("key 1 is missing"), "{refused:?}");
+    let drill = world.cluster.restore_from_file(&backup, &["--dry-run"]).await.unwrap();
+    assert!(drill.code == Some(3) && drill.out.contains("lacks credential key 1"), "{drill:?}");
     assert!(!world.cluster.dir().join("restored").exists());
     let drill = world.cluster.restore_from_file(&backup, &["--dry-run", "--no-replay"]).await.unwrap();
     assert!(drill.out.contains("had rotated to credential key 1"), "{drill:?}");

@@ -1,5 +1,6 @@
 //! Loses every replica, and recovers the payments after the backup from the proxies' journals.
 
+mod rollback;
 mod takeover;
 
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
@@ -297,7 +298,7 @@ async fn a_restore_started_after_another_restore_keeps_its_hold_invoices_and_rep
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_bootstrapped_again_refuses_old_journals_and_a_restore_recovers_the_payments() {
+async fn a_cluster_bootstrapped_again_is_suspended_and_a_restore_recovers_the_payments() {
     let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
     let backup = world.covering_backup().await;
     let (paid, held) = (world.stateless().await, Preimage([1; 32]));
@@ -305,13 +306,7 @@ async fn a_cluster_bootstrapped_again_refuses_old_journals_and_a_restore_recover
     let holding = world.accept_hold(&held).await;
     world.covering_backup().await;
     world.bootstrap_again().await;
-    let is_refused = || async {
-        let status = world.try_cli(0, &["status"]).await.out;
-        let says =
-            |alias| status.contains(&format!("at {alias} wait, because its receipt journal has invoices"));
-        (says("alice") && says("bob")).then_some(())
-    };
-    wait_until("the cluster refuses both nodes", is_refused).await;
+    world.cluster.until_status_has(0, "MuxClusterOutdated", SOON).await.unwrap();
 
     world.cluster.lose_replicas().await.unwrap();
     let output = world.restore_and_wait(&backup, &[]).await;

@@ -79,7 +79,7 @@ async fn a_payment_partly_settled_after_the_backup_is_settled_in_full_by_the_res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_accept_stops_waiting_for_htlcs_in_doubt_at_an_unreachable_node() {
+async fn restore_accept_stops_waiting_for_htlcs_undetermined_at_an_unreachable_node() {
     let mut world = TestCluster::start(|_| {}).await;
     world.cli(0, &["settings", "--auto-settle", "false"]).await;
     let (text, held) = world.invoice(AMOUNT_MSAT).await;
@@ -220,7 +220,7 @@ async fn restoring_a_backup_taken_under_load_loses_no_funds_and_no_earlier_invoi
     kill_all(&mut world).await;
     let unresolved = unresolved(&summary.state);
     let all = world.ledger.snapshot();
-    println!("{} payments before the save, {} in all, {unresolved} HTLCs in doubt", before.len(), all.len());
+    println!("{} payments before the save, {} in all, {unresolved} unresolved", before.len(), all.len());
     assert!(all.iter().all(|payment| payment.ends == [PaymentOutcome::Settled]));
     assert!(before.len() >= 12 && all.len() >= before.len() + 4);
 
@@ -324,7 +324,7 @@ pub(crate) async fn restore(world: &mut TestCluster, backup: &Path, in_doubt: us
     assert!(refused.code == Some(64) && refused.err.contains("is not empty"), "{refused:?}");
     std::fs::remove_dir_all(&data).unwrap();
     let done = world.cluster.muxd(&command).await.unwrap();
-    assert!(done.done() && done.out.contains(&format!("HTLCs in doubt: {in_doubt};")), "{done:?}");
+    assert!(done.done() && done.out.contains(&format!("Undetermined HTLCs: {in_doubt};")), "{done:?}");
     assert!(done.out.contains("revoked later are valid again"), "{done:?}");
     world.cluster.restart_replica(0).unwrap();
 }

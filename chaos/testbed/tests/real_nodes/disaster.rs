@@ -362,3 +362,117 @@ async fn without_a_journal_an_expired_hold_invoice_is_collected_when_its_close_c
     assert_collected(&network, &[(0, &held)]).await;
     network.end().await;
 }
+
+impl Network {
+    /// Puts all volumes back, and waits until every replica is suspended.
+    async fn roll_back(&mut self) {
+        self.cluster.put_back_volumes(&[0, 1, 2]).await.unwrap();
+        self.cluster.start_replicas().unwrap();
+        for at in 0..3 {
+            self.cluster.until_status_has(at, "MuxClusterOutdated", TIMEOUT).await.unwrap();
+        }
+    }
+
+    /// Restores the state of the first replica.
+    async fn restore_last_state(&mut self) {
+        let backup = self.cluster.save_backup_without_quorum(0).await.unwrap();
+        self.cluster.kill_replicas().await.unwrap();
+        let restored = self.cluster.restore_from_file(&backup, &[]).await.unwrap();
+        assert!(restored.done() && !restored.out.contains("WARNING"), "{restored:?}");
+        self.cluster.start_restored().unwrap();
+        self.wait_ready().await;
+    }
+}
+
+scenario!(all: a_restored_cluster_whose_volumes_are_put_back_is_suspended_and_loses_nothing);
+async fn a_restored_cluster_whose_volumes_are_put_back_is_suspended_and_loses_nothing(backend: Backend) {
+    let mut network = Network::start(backend, &["payer", "thief"], &["alice"], true).await;
+    network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    network.restore_last_state().await;
+    let (channel, paid) = (network.channel_to(0).await, invoice(&network.clients()).await);
+    network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    network.cluster.copy_volumes().unwrap();
+    network.wait_ready().await;
+    let hash = network.pay_over(channel, &paid).await.hash();
+    network.wait_state(hash, InvoiceState::Settled).await;
+    let held = if backend.is_cln() {
+        None
+    } else {
+        Some(HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await)
+    };
+
+    network.roll_back().await;
+    assert!(network.clients()[0].invoice(hash).await.unwrap_err().to_string().contains("outdated"));
+    let thief = network.payers[1].client.clone();
+    let again = tokio::spawn(async move { thief.pay(SendPayment::to(&paid)).await.unwrap() });
+    network.restore_last_state().await;
+    assert!(!again.await.unwrap().succeeded());
+    network.wait_state(hash, InvoiceState::Settled).await;
+    if let Some(held) = held {
+        held.settle(&network).await;
+        assert_collected(&network, &[(0, &held)]).await;
+    }
+    network.end().await;
+}
+
+scenario!(lnd: a_rollback_that_loses_only_a_payout_and_a_revocation_suspends_the_cluster);
+async fn a_rollback_that_loses_only_a_payout_and_a_revocation_suspends_the_cluster(backend: Backend) {
+    let proxied =
+        PayingSetup { cap_sat: Some((100_000, 1_000_000)), is_bob_proxied: true, ..PayingSetup::default() };
+    let mut setup = Box::pin(Payouts::start_with(backend, proxied)).await;
+    for alias in ["alice", "bob"] {
+        assert!(setup.muxcli(false, &["payment", "exclusive", alias]).await.done());
+    }
+    let desk = add_application(&setup, "desk", &["--per-payment", "9000sat", "--per-day", "10000sat"])
+        .await
+        .remove(0);
+    setup.network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    setup.network.cluster.copy_volumes().unwrap();
+    setup.network.wait_ready().await;
+    let (order, next) = (setup.order(6_000).await, setup.order(6_000).await);
+    assert!(succeeded(&order.send(&desk).await.unwrap()));
+    let file = setup.network.cluster.dir().join("rotated.macaroon");
+    assert!(
+        setup.muxcli(false, &["app", "rotate", "desk", "--save-to", file.to_str().unwrap()]).await.done()
+    );
+
+    setup.network.roll_back().await;
+    for answer in [order.track(&desk).await, next.send(&desk).await] {
+        assert_eq!(answer.unwrap_err().code(), tonic::Code::Unavailable);
+    }
+    setup.network.restore_last_state().await;
+    let rotated = with_macaroon(desk.clone(), &file);
+    assert!(succeeded(
+        &until("the payout is tracked", TIMEOUT, || async { order.track(&rotated).await.ok() })
+            .await
+            .unwrap()
+    ));
+    assert!(order.track(&desk).await.is_err());
+    setup.network.end().await;
+}
+
+scenario!(lnd: a_replaced_cluster_stays_fenced_when_the_only_proxy_loses_its_directory);
+async fn a_replaced_cluster_stays_fenced_when_the_only_proxy_loses_its_directory(backend: Backend) {
+    let mut network = Network::start(backend, &["payer"], &["alice"], true).await;
+    let backup = network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    network.cluster.replicas.iter_mut().for_each(|replica| replica.process.pause().unwrap());
+    assert!(network.cluster.restore_from_file(&backup, &[]).await.unwrap().done());
+    network.cluster.replicas.iter_mut().for_each(|replica| replica.process.resume().unwrap());
+    network.cluster.until_status_has(0, "MuxClusterFenced", TIMEOUT).await.unwrap();
+    let old = network.cluster.start_restored().unwrap();
+    network.wait_ready().await;
+    let held = HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await;
+
+    network.proxies[0].kill_all().await.unwrap();
+    std::fs::remove_dir_all(format!("{}-firewall", network.proxies[0].config.with_extension("").display()))
+        .unwrap();
+    network.proxies[0].restart().await.unwrap();
+    network.wait_ready().await;
+    network.pay_over(network.channel_to(0).await, &invoice(&network.clients()).await).await;
+    for replica in &old {
+        assert!(replica.client.list_invoices().await.unwrap_err().to_string().contains("fenced"));
+    }
+    held.settle(&network).await;
+    assert_collected(&network, &[(0, &held)]).await;
+    network.end().await;
+}

@@ -279,6 +279,16 @@ groups:
           summary: "{{ $labels.job }}: the restore may have missed payments; reconcile them and accept the gaps"
           runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
 
+      - alert: MuxRecoveryFileOutdated
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxRecoveryFileOutdated",isolated=""}
+          or mux_alarm_active{name="MuxRecoveryFileOutdated"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the recovery file has replaced keys; write a new one"
+          runbook_url: deploy/runbooks/MuxRecoveryFileOutdated.md
+
       - alert: MuxNoStream
         expr: |
           max by (job, namespace, node) (mux_alarm_active{name="MuxNoStream",node!="",isolated=""}
@@ -452,6 +462,15 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a proxy serves another generation of this cluster"
           runbook_url: deploy/runbooks/MuxClusterFenced.md
+
+      - alert: MuxClusterOutdated
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxClusterOutdated",isolated=""}
+          or mux_alarm_active{name="MuxClusterOutdated"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the cluster is suspended, because its data was rolled back; restore it"
+          runbook_url: deploy/runbooks/MuxClusterOutdated.md
 
       - alert: MuxGuaranteeOff
         expr: |

@@ -114,7 +114,11 @@ async fn check_endpoints(context: &Context) -> Vec<EndpointClientCas> {
 /// Carries out an order on this replica, even if the caller disconnects.
 pub(super) async fn install(context: &Context, request: InstallCertificatesRequest) -> Result<(), ApiError> {
     let installer = installer(context)?;
-    result_of(spawn_blocking(move || installer.install(&request))).await
+    // The Raft log must have the former issuers to see that they were replaced.
+    context.note_issuers().await;
+    result_of(spawn_blocking(move || installer.install(&request))).await?;
+    context.note_issuers().await;
+    Ok(())
 }
 
 fn installer(context: &Context) -> Result<Arc<CertificateInstaller>, ApiError> {

@@ -146,7 +146,8 @@ const NODE_RULES: [NodeRule; 11] = [
         is_off: |node| node.lacks_proxy,
         summary: "The loss of a replica can fail payments at {nodes}, because a replica connects to LND without a proxy. \
                   There is also no receipt journal and no fence, so a restore loses the payments that were received or held \
-                  there after the backup, and cannot keep the old cluster away.",
+                  there after the backup, and cannot keep the old cluster away. Nor can the node show that the replicas' data \
+                  was rolled back.",
         remedy: "Run `muxd proxy` next to LND, and list it first in the front node's endpoints.",
     },
     NodeRule {
@@ -154,7 +155,7 @@ const NODE_RULES: [NodeRule; 11] = [
         affects_hold_invoices: true,
         is_off: |node| node.lacks_journal,
         summary: "There is no receipt journal at {nodes}, so a restore loses the payments that were received or held \
-                  there after the backup.",
+                  there after the backup. Nor can the node show that the replicas' data was rolled back.",
         remedy: "Upgrade the proxy to 0.8.0 or later, and set journal.enabled = true in its configuration.",
     },
     NodeRule {
@@ -162,7 +163,7 @@ const NODE_RULES: [NodeRule; 11] = [
         affects_hold_invoices: false,
         is_off: |node| node.lacks_fence,
         summary: "The proxy at {nodes} has no durable fence, so the old cluster could use the node again after a restore. A \
-                  proxy before 0.9.0 also keeps no copy of the Raft log.",
+                  proxy before 0.9.0 also keeps no copy of the Raft log, so it may not show that the replicas' data was rolled back.",
         remedy: "Upgrade the proxy to 0.9.0 or later, and give it a writable state directory.",
     },
 ];
@@ -195,6 +196,8 @@ fn of_level(current: u16) -> Option<DisabledGuarantee> {
     } else if current < level::SHARES {
         "full disks or wrong clocks can harm the whole cluster, one application can use up what the others need, and \
          a fee estimate can send probes"
+    } else if current < level::HEADS {
+        "it may not notice that its data was rolled back, if it has run on since"
     } else {
         return None;
     };
@@ -286,11 +289,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hold_invoice_guarantees_need_level_8_and_the_other_guarantees_level_13() {
+    fn hold_invoice_guarantees_need_level_8_and_the_other_guarantees_level_14() {
         let affects = |level| of_level(level).map(|off| off.affects_hold_invoices);
         assert_eq!([1, 6, 7].map(affects), [Some(true); 3]);
-        assert_eq!([8, 9, 12].map(affects), [Some(false); 3]);
-        assert_eq!(affects(13), None);
+        assert_eq!([8, 9, 13].map(affects), [Some(false); 3]);
+        assert_eq!(affects(14), None);
     }
 
     #[test]

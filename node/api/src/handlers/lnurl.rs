@@ -72,6 +72,9 @@ impl Issuer for Context {
 
     /// Reads this replica's state without a read barrier. Payers poll, and an invoice that is SETTLED stays so.
     async fn settled_preimage(&self, payment_request: &str) -> Result<Option<Preimage>, IssueError> {
+        if self.consensus.state().suspension().awaits_proxies() {
+            return Err(IssueError::Now);
+        }
         let own =
             invoice::parse(&self.keys, self.config.network, payment_request).map_err(|_| IssueError::Now)?;
         let found = self.find_invoice(own.hash).await.map_err(|_| IssueError::Now)?;

@@ -4,24 +4,26 @@ use super::journal_copy::JournalDirectory;
 use super::{TestOverrides, print, raft_address, usage_error, warn};
 use crate::backup_encryption::BackupFile;
 use crate::formats::Formats;
+use crate::muxcli::confirm_recovery_file;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
-use mux_raft::backup::ReplayLimit;
+use mux_raft::backup::{ReplayLimit, VerifiedBackup};
+use mux_raft::machine::State;
 use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
 use muxd_common::input::address::Address;
 use muxd_front_node::join::JoinFile;
-use muxd_lightning::keys::ClusterKeys;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use muxd_replica::config::{CheckedConfig, Config, Security};
-use muxd_replica::init::{InitError, RecoveryFile, RestoredChanges};
-use muxd_server::restore::{JournalCopy, RecoveryOptions, RestoreReport, RestoreRequest};
+use muxd_replica::init::{RecoveryFile, RestoredChanges};
+use muxd_server::restore::{FileCheck, JournalCopy, RecoveryOptions, RestoreReport, RestoreRequest};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Exit code of a restore from a recovery file, or of a dry run, that has gaps.
+/// Exit code of a restore from a recovery file, or of a dry run, that has gaps. Also that of a dry run with an outdated file.
 const EXIT_GAPS: u8 = 3;
 
 #[derive(Debug, Args)]
@@ -107,6 +109,19 @@ pub(super) fn save_recovery_file(args: &RecoveryFileArgs) -> anyhow::Result<()> 
     let unpacked = file.unpack(&trial.path, &RestoredChanges::default()).map_err(anyhow::Error::msg)?;
     load_all(&unpacked.configs, &[]).context("a restore could not use this recovery file")?;
     file.write_new(&args.save_to).map_err(anyhow::Error::msg)?;
+    match confirm_recovery_file(
+        args.dir.as_deref(),
+        args.config.first().map(PathBuf::as_path),
+        &file.issuers(),
+    ) {
+        Ok(true) => {}
+        Ok(false) => warn(
+            "the cluster has newer TLS keys than this file: use the directory in which they were replaced",
+        ),
+        Err(failure) => {
+            warn(format_args!("the cluster could not confirm that this file has its current keys: {failure}"))
+        }
+    }
     print(&format!(
         "The recovery file of {} replicas is in {}. Store it offline: it has the seed, the TLS keys and the macaroons.\n",
         unpacked.configs.len(),
@@ -129,29 +144,68 @@ fn restore(
     overrides: TestOverrides,
     formats: &dyn Formats,
 ) -> anyhow::Result<RestoreReport> {
-    let mut work = match (&args.dir, &args.recovery_file) {
-        _ if args.dry_run => Some(WorkDirectory::temporary()?),
-        (Some(dir), _) => Some(WorkDirectory::at(dir)?),
+    let work = || match (&args.dir, &args.recovery_file) {
+        _ if args.dry_run => WorkDirectory::temporary().map(Some),
+        (Some(dir), _) => WorkDirectory::at(dir).map(Some),
         (None, Some(_)) => {
-            bail!("pass --dir with an empty directory for the new cluster's files, or --dry-run");
+            bail!("pass --dir with an empty directory for the new cluster's files, or --dry-run")
         }
-        (None, None) => None,
+        (None, None) => Ok(None),
     };
-    let (configs, seed) = match args.recovery_file.as_ref().zip(work.as_ref()) {
-        Some((path, work)) => {
-            let joins = args.join.iter().map(|path| JoinFile::read(path)).collect::<Result<_, _>>()?;
-            let changes = RestoredChanges { joins, raft_addresses: args.raft_address.clone() };
-            let unpack = || {
-                let file = RecoveryFile::read(path)?;
-                Ok::<_, InitError>((file.unpack(&work.path, &changes)?, file.seed()?))
-            };
-            let (unpacked, seed) = unpack().map_err(anyhow::Error::msg)?;
+    let mut first_work = Some(work()?);
+    let file = args.recovery_file.as_ref().map(|path| RecoveryFile::read(path).map(|file| (file, path)));
+    let file = file.transpose().map_err(anyhow::Error::msg)?;
+    let joins: Vec<_> = args.join.iter().map(|path| JoinFile::read(path)).collect::<Result<_, _>>()?;
+    let source = BackupFile { path: &args.backup, identity: args.identity.as_deref(), formats };
+    let backup = VerifiedBackup::new(&source).map_err(anyhow::Error::msg)?;
+    let Some((file, path)) = file else {
+        let configs = Vec::from_iter(args.config.clone());
+        return restore_into(args, overrides, (&backup, None), (first_work.flatten(), &configs, None));
+    };
+    let compare = |state: &State| file.compare_with(state).map_err(anyhow::Error::msg);
+    let known = Mutex::new(compare(&backup.summary.state)?);
+    let latest = || known.lock().unwrap_or_else(PoisonError::into_inner);
+    // The replay can show that the members or the keys have changed since the backup. The restore then starts once more.
+    loop {
+        let is_first = first_work.is_some();
+        let work = first_work.take().map_or_else(work, Ok)?.context("a recovery file needs a directory")?;
+        let last_known = latest().0.clone();
+        let changes =
+            RestoredChanges { joins: joins.clone(), raft_addresses: args.raft_address.clone(), last_known };
+        let unpacked = file.unpack(&work.path, &changes).map_err(anyhow::Error::msg)?;
+        let check_files = |state: &State| {
+            compare(state).into_iter().for_each(|found| *latest() = found);
+            latest().0 == changes.last_known
+        };
+        let seed = (file.seed().map_err(anyhow::Error::msg)?, format!("in {}", path.display()));
+        let result = restore_into(
+            args,
+            overrides,
+            (&backup, Some(&check_files)),
+            (Some(work), &unpacked.configs, Some(seed)),
+        );
+        let (last_known, outdated) = latest().clone();
+        if result.is_ok() || last_known == changes.last_known || !is_first {
             unpacked.warnings.iter().for_each(warn);
-            (unpacked.configs, Some((seed, format!("in {}", path.display()))))
+            let mut report = result?;
+            report.text.insert_str(
+                0,
+                &outdated.iter().map(|why| format!("WARNING: {why}.\n\n")).collect::<String>(),
+            );
+            report.has_gaps |= args.dry_run && !outdated.is_empty();
+            return Ok(report);
         }
-        None => (args.config.iter().cloned().collect(), None),
-    };
-    let (mut replicas, security) = load_all(&configs, &args.overrides)?;
+    }
+}
+
+/// Restores into the data directories of `configs`. `seed` comes with a description of its source.
+fn restore_into(
+    args: &RestoreArgs,
+    overrides: TestOverrides,
+    (backup, check_files): (&VerifiedBackup<'_>, Option<FileCheck<'_>>),
+    (mut work, configs, seed): (Option<WorkDirectory>, &[PathBuf], Option<(ClusterSeed, String)>),
+) -> anyhow::Result<RestoreReport> {
+    let (mut replicas, security) = load_all(configs, &args.overrides)?;
     let (seed, seed_source) = match seed {
         Some(seed) => seed,
         None => {
@@ -176,7 +230,8 @@ fn restore(
         security: &security,
         keyring,
         seed_source: &seed_source,
-        backup: &BackupFile { path: &args.backup, identity: args.identity.as_deref(), formats },
+        backup,
+        check_files,
         copies: &copies,
         options: RecoveryOptions {
             void_open: args.void_open,

@@ -162,7 +162,7 @@ pub enum Command {
     /// Complete a restore from a backup. `muxcli status` shows the progress.
     #[command(subcommand)]
     Restore(RestoreCommand),
-    /// Bootstrap a new cluster, or raise its indexes.
+    /// Bootstrap or resume a cluster, raise its indexes, or confirm its time.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// List, add, promote or remove replicas, or declare the desired members.
@@ -279,12 +279,12 @@ pub enum BackupCommand {
 /// `muxcli restore …`
 #[derive(Debug, Subcommand)]
 pub enum RestoreCommand {
-    /// Stop waiting for LND to report on the HTLCs that are still in doubt.
+    /// Stop waiting for LND to report on the HTLCs that are still undetermined.
     ///
     /// An HTLC that was settled after the backup may then be failed, and its funds lost. Use this command only if the
     /// front node will not come back soon.
     Accept {
-        /// Accept the restore's gaps instead, and keep waiting for the HTLCs in doubt.
+        /// Accept the restore's gaps instead, and keep waiting for the undetermined HTLCs.
         ///
         /// Subscribers can then resume from an index before the restore, although they may have missed payments.
         /// Reconcile your applications first, for the periods that `muxcli status` lists.
@@ -315,6 +315,15 @@ pub enum ClusterCommand {
         /// Step forward even if this machine's clock or the front nodes' clocks show another time.
         #[arg(long)]
         force: bool,
+    },
+    /// Let a suspended cluster act on the data that it has. A restore is the safe repair.
+    ///
+    /// Use this after `muxd proxy --reset-fence`, or if the cluster waits for a proxy after a restart and every proxy's
+    /// directory is lost. The command fails if a proxy still has newer data, or serves a restored cluster.
+    Resume {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
     },
 }
 

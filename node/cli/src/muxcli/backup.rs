@@ -255,7 +255,7 @@ pub(super) async fn accept(client: &mut Client, as_json: bool) -> Result<String,
 }
 
 pub(super) async fn accept_gaps(client: &Client, as_json: bool) -> Result<String, Failure> {
-    // A replica before 0.8.0 reports no gaps. It would ignore the flag, and abandon the HTLCs in doubt.
+    // A replica before 0.8.0 reports no gaps. It would ignore the flag, and abandon the undetermined HTLCs.
     let status =
         client.cluster().get_status(client.request(GetStatusRequest {})).await.map_err(Failure::of_read)?;
     if status.into_inner().restoration.is_none_or(|restored| restored.gaps.is_empty()) {

@@ -23,6 +23,7 @@ use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::join_service_client::JoinServiceClient;
 use mux_proto::mux::v1::paying_node_service_client::PayingNodeServiceClient;
+use mux_proto::mux::v1::recovery_service_client::RecoveryServiceClient;
 use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
@@ -63,6 +64,7 @@ pub(super) type ClusterApi = ClusterServiceClient<Channel>;
 pub(super) type ConsoleApi = ConsoleServiceClient<Channel>;
 pub(super) type DefinitionApi = DefinitionServiceClient<Channel>;
 pub(super) type FirewallApi = FirewallServiceClient<Channel>;
+pub(super) type RecoveryApi = RecoveryServiceClient<Channel>;
 pub(super) type RouteHintApi = RouteHintServiceClient<Channel>;
 pub(super) type SendingApi = SendingServiceClient<Channel>;
 pub(super) type LightningApi = LightningClient<Channel>;
@@ -83,6 +85,10 @@ impl GrpcClient for ApplicationApi {
 }
 
 impl GrpcClient for ClockApi {
+    const NEW: fn(Channel) -> Self = Self::new;
+}
+
+impl GrpcClient for RecoveryApi {
     const NEW: fn(Channel) -> Self = Self::new;
 }
 

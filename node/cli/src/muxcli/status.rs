@@ -163,7 +163,7 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
 fn restoration(status: &GetStatusResponse) -> String {
     let Some(restored) = &status.restoration else { return String::new() };
     let mut text = format!(
-        "\nRestored from a backup at log time {}: {} HTLCs were in doubt, {} still are, {} differ, {} abandoned\n",
+        "\nRestored from a backup at log time {}: {} HTLCs were undetermined, {} still are, {} differ, {} abandoned\n",
         format_ms(restored.backup_log_time_ms),
         restored.asked,
         restored.in_doubt.len(),
@@ -171,7 +171,7 @@ fn restoration(status: &GetStatusResponse) -> String {
         restored.given_up.len(),
     );
     for htlc in &restored.in_doubt {
-        text.push_str(&format!("  in doubt  {htlc}\n"));
+        text.push_str(&format!("  undetermined  {htlc}\n"));
     }
     for difference in &restored.differences {
         text.push_str(&format!("  differs   {}: {}\n", difference.htlc, difference.what));

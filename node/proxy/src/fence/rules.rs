@@ -4,7 +4,7 @@ use mux_machine::machine::recovery::FenceToken;
 use mux_machine::mutant::{Mutant, planted};
 use mux_proto::mux::proxy::v1::fence_status::Verdict;
 use muxd_front_node::Generation;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a newer generation must ask while the current cluster shows no quorum. The time counts only while the newer
@@ -37,6 +37,8 @@ pub(crate) type Caller = Option<Generation>;
 pub(super) struct FenceRules {
     /// The newest generation of each seed that was restored.
     pub(super) newest: BTreeMap<[u8; 8], FenceToken>,
+    /// The generations that were the newest at a reset. The operator has chosen another cluster, so they yield to its quorum.
+    pub(super) dismissed: BTreeSet<Generation>,
     log_times_ms: BTreeMap<Caller, u64>,
     old_replica_at: Option<Duration>,
     challenges: BTreeMap<Generation, Challenge>,
@@ -110,6 +112,19 @@ impl FenceRules {
         }
     }
 
+    /// Forgets everything, except which generations were dismissed.
+    pub(super) fn reset(&mut self) {
+        let newest = self.newest.iter().map(|(seed, token)| Generation { seed: *seed, token: *token });
+        *self = Self { dismissed: newest.chain(self.dismissed.iter().copied()).collect(), ..Self::default() };
+    }
+
+    /// Returns whether a generation whose restore has fenced a proxy may take over at once. Only a rehearsal must yield.
+    pub(super) fn prevails(&self, generation: Generation) -> bool {
+        self.standing(Some(generation)) == Verdict::Waiting
+            && !self.dismissed.contains(&generation)
+            && !planted(Mutant::FenceYieldsToOlder)
+    }
+
     /// Returns the verdict on a generation, and starts or continues its wait if it is newer.
     pub(super) fn ask(&mut self, now: Duration, generation: Generation) -> Verdict {
         let standing = self.standing(Some(generation));
@@ -181,6 +196,20 @@ mod tests {
             [Current, Superseded, Conflicting, Waiting, Current]
         );
         assert_eq!(rules.standing(None), Superseded);
+    }
+
+    #[test]
+    fn a_newer_generation_prevails_unless_a_reset_has_dismissed_it() {
+        let mut rules = FenceRules::default();
+        assert_eq!([FIRST, RESTORED].map(|generation| rules.prevails(generation)), [false, true]);
+        rules.newest.insert(RESTORED.seed, RESTORED.token);
+        for _ in 0..2 {
+            rules.reset();
+            assert_eq!(
+                [RESTORED, generation(1, 1, 8)].map(|generation| rules.prevails(generation)),
+                [false, true]
+            );
+        }
     }
 
     #[test]

@@ -3,12 +3,13 @@
 use super::PREDECESSORS_MAX;
 use super::signature::Purpose;
 use super::store::{CertificateStore, Slot};
-use super::x509::{Certificate, to_pem};
+use super::x509::{Certificate, issuers_of, to_pem};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use mux_proto::mux::v1::{
     CertificateOrder, CertificateReport, GetCertificatesResponse, InstallCertificatesRequest,
 };
+use mux_raft::machine::recovery::TlsIssuers;
 use mux_raft::network::ServerTls;
 use mux_raft::text_file::read_pem;
 use muxd_lightning::keys::OneTimeKey;
@@ -52,6 +53,12 @@ impl CertificateInstaller {
     #[must_use]
     pub fn new(store: CertificateStore, listeners: Listeners) -> Self {
         Self { store, listeners, exchange: Mutex::default() }
+    }
+
+    /// Returns the issuers of the certificates in use. Does not block.
+    #[doc(hidden)]
+    pub fn issuers(&self) -> TlsIssuers {
+        issuers_of(&self.listeners.raft.certificates().0, &self.listeners.api.certificates().0)
     }
 
     /// Completes and signs a report that has the replica's id, the members, the nonce and the time.

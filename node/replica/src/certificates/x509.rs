@@ -2,10 +2,12 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use mux_raft::machine::recovery::TlsIssuers;
 use mux_raft::text_file;
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use sha2::{Digest as _, Sha256};
 use std::net::IpAddr;
 use std::path::Path;
 use x509_parser::extensions::GeneralName;
@@ -127,6 +129,21 @@ impl Certificate {
 #[must_use]
 pub fn to_pem(certificates: &[Certificate]) -> String {
     certificates.iter().map(Certificate::pem).collect()
+}
+
+/// Identifies the CAs of a replica's Raft and API certificates, from their PEM texts. All CAs that this program did not create
+/// count as one, because their keys are not in a recovery file.
+pub(crate) fn issuers_of(raft: &[u8], api: &[u8]) -> TlsIssuers {
+    let is_own = |name: &String| {
+        name.starts_with(API_CA_PREFIX)
+            || name.starts_with(RAFT_CA_PREFIX)
+            || name.ends_with(FIRST_RAFT_CA_SUFFIX)
+    };
+    TlsIssuers([raft, api].map(|pem| {
+        let name = Certificate::all_in(pem).into_iter().next().map(|leaf| leaf.issuer_name).filter(is_own);
+        let digest = Sha256::digest(name.unwrap_or_default());
+        std::array::from_fn(|at| digest[at])
+    }))
 }
 
 fn common_name(name: &X509Name<'_>) -> String {

@@ -73,6 +73,22 @@ impl Effective {
         self.knows_all_payers(state) && nodes.all(|node| state.has_all_payments_of(node))
     }
 
+    /// Returns the nodes whose payments a reconciliation must read. Only the budget admin, or an operator who can edit the
+    /// configuration, can give up a lost one.
+    pub fn payers_to_reconcile(&self, state: &State) -> BTreeSet<NodePubkey> {
+        let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
+        used.copied().chain(self.possible_payers()).collect()
+    }
+
+    /// Returns whether a restored cluster reconciles its payments without an operator: the restore has them all, and an
+    /// earlier cluster can reach each paying node only through a fenced proxy.
+    pub fn reconciles_by_itself(&self, state: &State) -> bool {
+        let is_cut_off =
+            |node: &NodePubkey| self.fronts.get(node).is_some_and(|front| front.endpoints.len() == 1);
+        let payers = self.payers_to_reconcile(state);
+        !payers.is_empty() && payers.iter().all(is_cut_off) && self.has_all_payments(state)
+    }
+
     pub fn may_pay(&self, node: &NodePubkey) -> bool {
         self.paying.get(node).is_some_and(|paying| paying.is_on)
     }

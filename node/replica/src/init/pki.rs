@@ -45,6 +45,8 @@ pub(super) struct CertificateAuthority {
     /// The CA file, which can also list other CAs.
     cert: String,
     key: Zeroizing<String>,
+    /// Whether a new certificate's validity begins shortly before the present.
+    has_start: bool,
 }
 
 impl CertificateAuthority {
@@ -86,7 +88,12 @@ impl CertificateAuthority {
         chain.retain(|one| *one != own);
         let issuer = Issuer::from_ca_cert_pem(&own.pem(), pair)?;
         let cert = if listed.contains(&own) { cert.to_owned() } else { own.pem() };
-        Ok(Self { issuer, own, chain, cert, key: Zeroizing::new(key.to_owned()) })
+        Ok(Self { issuer, own, chain, cert, key: Zeroizing::new(key.to_owned()), has_start: true })
+    }
+
+    /// Issues certificates that are valid at any earlier time. In a disaster, nobody has checked this machine's clock.
+    pub(super) fn without_start(self) -> Self {
+        Self { has_start: false, ..self }
     }
 
     pub(super) fn cert_pem(&self) -> &str {
@@ -152,6 +159,9 @@ impl CertificateAuthority {
     fn issue(&self, name: &str, hosts: Vec<String>, key_info: &[u8]) -> Result<String, Error> {
         let mut params = leaf_params(name, hosts)?;
         params.use_authority_key_identifier_extension = true;
+        if !self.has_start {
+            params.not_before = UNIX_EPOCH.into();
+        }
         let rest = if self.own.is_api_ca() {
             // Some clients pin this certificate, so it lasts as long as its CA. Only the first one's expiry is monitored.
             params.not_after = self.expiry().into();

@@ -5,11 +5,13 @@
 
 use super::files::{FileVisibility, write_new};
 use super::{InitError, file_error, pki};
-use crate::certificates::{SECRET_MODE, replace_file};
+use crate::certificates::{SECRET_MODE, issuers_of, replace_file};
 use crate::config::{Config, first_id};
 use crate::credentials::{KEY_FILE, KeyFile};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use mux_raft::machine::recovery::TlsIssuers;
 use mux_raft::text_file;
 use mux_raft::types::ReplicaId;
 use muxd_common::input::address::listener;
@@ -97,8 +99,8 @@ impl RecoveryFile {
             version: VERSION,
             seed: seed.to_file_text().trim().to_owned(),
             credential_keys: newest_credential_keys(dir, &configs, &seed).map_err(plan_error)?,
-            ca_key: dir.and_then(|dir| std::fs::read_to_string(dir.join("ca.key")).ok()),
-            api_ca_key: dir.and_then(|dir| std::fs::read_to_string(dir.join(pki::API_CA_KEY)).ok()),
+            ca_key: read_key(dir, "ca.key")?,
+            api_ca_key: read_key(dir, pki::API_CA_KEY)?,
             members: first.initial_members().map(|(id, address)| (id.to_string(), address)).collect(),
             replicas: Vec::new(),
         };
@@ -125,6 +127,13 @@ impl RecoveryFile {
                 "no replica's Raft address is known: add the configuration of an initial member".into(),
             ));
         }
+        if let Some((_, name, why)) = file.unusable_key() {
+            let path = dir.map(|dir| dir.join(name)).unwrap_or_default();
+            return Err(InitError::Plan(format!(
+                "cannot use {}: {why}. Restore it from a copy, or move it away",
+                path.display()
+            )));
+        }
         if file.ca_key.is_none() {
             warnings.push(
                 "ca.key is not included: pass the cluster's directory with --dir if you still have it".into(),
@@ -142,20 +151,70 @@ impl RecoveryFile {
         std::fs::File::open(path)
             .and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes))
             .map_err(file_error(path))?;
-        let table = text_file::text(&bytes).ok().and_then(|text| text.parse::<Table>().ok());
-        let is_newer = |table: &Table| {
-            table.get("version").and_then(Value::as_integer).is_some_and(|found| found > VERSION.into())
+        let text = Zeroizing::new(text_file::text(&bytes).map(|text| text.to_string()).unwrap_or_default());
+        Self::parse(&text).map_err(|why| {
+            InitError::Plan(format!("cannot use the recovery file {}: {why:#}", path.display()))
+        })
+    }
+
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        const DAMAGED: &str =
+            "it is damaged, or is not the recovery.toml from `muxd init` or `muxd recovery-file`";
+        let line_at = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
+        let table = text.parse::<Table>().map_err(|error| {
+            anyhow!("{DAMAGED}: see line {}", line_at(error.span().map_or(0, |span| span.start)))
+        })?;
+        let version = table.get("version").and_then(Value::as_integer);
+        ensure!(
+            version.is_none_or(|found| found <= VERSION.into()),
+            "a newer version of muxd wrote it: upgrade muxd"
+        );
+        let file = table.try_into::<Self>().ok().filter(|file| !file.replicas.is_empty()).context(DAMAGED)?;
+        let line_of = |key: &str| text.lines().position(|line| line.starts_with(key)).map_or(1, |at| at + 1);
+        ensure!(
+            file.seed.parse::<ClusterSeed>().is_ok(),
+            "{DAMAGED}: see `seed` in line {}",
+            line_of("seed")
+        );
+        if let Some((key, _, why)) = file.unusable_key() {
+            bail!(
+                "`{key}`, which begins in line {}, is damaged: {why}. Use another copy. If there is none, delete that key \
+                 from the file, and replace the CAs after the restore",
+                line_of(key)
+            );
+        }
+        Ok(file)
+    }
+
+    /// Returns the field and the file name of a CA's key that a restore could not use, with the cause.
+    fn unusable_key(&self) -> Option<(&'static str, &'static str, &'static str)> {
+        let raft_ca = self.replicas.first()?.file_at("raft", "tls_ca");
+        let raft_ca = raft_ca.map(|cert| String::from_utf8_lossy(&text_file::pem(&cert)).into_owned());
+        let keys = [
+            ("ca_key", "ca.key", self.ca_key.as_ref().zip(raft_ca.as_deref())),
+            ("api_ca_key", pki::API_CA_KEY, self.api_ca_key.as_ref().zip(Some(""))),
+        ];
+        keys.into_iter().find_map(|(field, name, pair)| {
+            let (key, cert) = pair?;
+            let why = match rcgen::KeyPair::from_pem(key) {
+                Err(_) => "it is not a whole private key",
+                Ok(_) => pki::CertificateAuthority::load(cert, key)
+                    .err()
+                    .map(|_| "it does not belong to the CA's certificate")?,
+            };
+            Some((field, name, why))
+        })
+    }
+
+    /// Returns the issuers of each stored replica's certificates.
+    #[doc(hidden)]
+    pub fn issuers(&self) -> Vec<TlsIssuers> {
+        let of = |replica: &StoredReplica| {
+            let [raft, api] =
+                ["raft", "api"].map(|section| replica.file_at(section, "tls_cert").unwrap_or_default());
+            issuers_of(&raft, &api)
         };
-        let why = match table {
-            Some(table) if is_newer(&table) => "a newer version of muxd wrote it: upgrade muxd",
-            table => match table.and_then(|table| table.try_into::<Self>().ok()) {
-                Some(file) if !file.replicas.is_empty() && file.seed.parse::<ClusterSeed>().is_ok() => {
-                    return Ok(file);
-                }
-                _ => "it is damaged, or is not the recovery.toml from `muxd init` or `muxd recovery-file`",
-            },
-        };
-        Err(InitError::Plan(format!("cannot use the recovery file {}: {why}", path.display())))
+        self.replicas.iter().map(of).collect()
     }
 
     /// Writes the file with mode 0600.
@@ -183,9 +242,9 @@ impl RecoveryFile {
         match write() {
             Ok(warnings) => {
                 let step = format!(
-                    "Replace your offline recovery file with {}, because a restore needs the new keys. If the \
-                     configurations in that directory are outdated, run `muxd recovery-file` with --config instead.",
-                    path.display()
+                    "Replace your offline recovery file, because a restore needs the new keys: run `muxd recovery-file --dir {} \
+                     --save-to FILE`. If the configurations in that directory are outdated, add --config.",
+                    dir.display()
                 );
                 [vec![step], warnings].concat()
             }
@@ -301,6 +360,13 @@ fn newest_credential_keys(
     }
     let newest = files.into_iter().max_by_key(|file| file.phase().rank());
     Ok(newest.map(|file| file.to_text(&seed).to_string()))
+}
+
+/// Reads a CA's key in any encoding that an editor may have given it, if the directory has one.
+fn read_key(dir: Option<&Path>, name: &str) -> Result<Option<String>, InitError> {
+    let Some(path) = dir.map(|dir| dir.join(name)).filter(|path| path.exists()) else { return Ok(None) };
+    let bytes = Zeroizing::new(std::fs::read(&path).map_err(file_error(&path))?);
+    Ok(Some(String::from_utf8_lossy(&text_file::pem(&bytes)).into_owned()))
 }
 
 fn plan_error(error: anyhow::Error) -> InitError {

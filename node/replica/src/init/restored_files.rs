@@ -6,11 +6,12 @@
 use super::InitError;
 use super::contents::{NewFile, client_files};
 use super::files::{FileVisibility, new_dir, sync_dir, write_new};
+use super::last_known::LastKnown;
 use super::pki::{API_CA_CERT, API_CA_KEY, CertificateAuthority, covers};
 use super::plan::host;
 use super::recovery_file::{RECOVERY_FILE, RecoveryFile, StoredReplica, add_file, visit_paths};
 use crate::certificates::{Certificate, to_pem};
-use crate::credentials::KEY_FILE;
+use crate::credentials::{KEY_FILE, KeyFile};
 use crate::founding_order::{FILE as ORDER_FILE, new_order};
 use muxd_common::input::address::Address;
 use muxd_front_node::join::JoinFile;
@@ -38,6 +39,7 @@ pub struct RestoredChanges {
     pub joins: Vec<JoinFile>,
     /// The Raft address of each replica, or none to keep them.
     pub raft_addresses: Vec<Address>,
+    pub last_known: LastKnown,
 }
 
 /// The files that [`RecoveryFile::unpack`] wrote.
@@ -77,8 +79,9 @@ impl RecoveryFile {
     ) -> Result<Vec<NewFile>, InitError> {
         let (members, seed, template) = (self.addresses(changes)?, self.seed()?, &self.replicas[0]);
         let name = new_name(template.text("cluster", "name").unwrap_or("mux"));
-        let authority = self.authority(&name, &members, warnings)?;
-        let mut files = self.credential_files(&ClusterKeys::derive(&seed), &members)?;
+        let authority = self.authority(&name, &members, warnings)?.map(CertificateAuthority::without_start);
+        let mut files =
+            self.credential_files(&ClusterKeys::derive(&seed), &members, changes.last_known.lost_key)?;
         let admin = files[0].content.clone();
         let mut add = |name: String, content: &[u8], secrecy| {
             files.push(NewFile { name, content: Zeroizing::new(content.to_vec()), secrecy })
@@ -96,10 +99,10 @@ impl RecoveryFile {
             let mut replica =
                 stored.cloned().unwrap_or_else(|| StoredReplica { id: *id, ..template.clone() });
             replica.set_identity(&name, &members);
-            if let Some(zone) =
-                replica.section("cluster").get_mut("initial_zone").filter(|_| stored.is_none())
-            {
-                *zone = "".into();
+            match changes.last_known.zones.get(id) {
+                Some(zone) => replica.set("cluster", "initial_zone", zone.as_str()),
+                None if stored.is_none() => drop(replica.section("cluster").remove("initial_zone")),
+                None => {}
             }
             if stored.is_none() || self.members.get(&id.to_string()) != Some(address) {
                 replica.move_to(address, &mut ports, warnings);
@@ -142,8 +145,10 @@ impl RecoveryFile {
         &self,
         seed: &ClusterKeys,
         members: &BTreeMap<u64, String>,
+        lost_key: Option<u32>,
     ) -> Result<Vec<NewFile>, InitError> {
-        let Some(keys) = self.credential_keys(seed)? else { return Ok(client_files(seed)) };
+        let new = lost_key.map(|number| KeyFile::after_lost(number, &mut rand::rng()));
+        let Some(keys) = new.or(self.credential_keys(seed)?) else { return Ok(client_files(seed)) };
         let (mut files, content) = (client_files(&keys.keys(seed)), keys.to_text(seed));
         for dir in members.keys().map(|id| format!("replica-{id}/")).chain([String::new()]) {
             let (name, content) = (format!("{dir}{KEY_FILE}"), Zeroizing::new(content.as_bytes().to_vec()));
@@ -179,6 +184,7 @@ impl RecoveryFile {
             .filter(|all| !all.is_empty());
         let mut members =
             members.ok_or_else(|| InitError::Plan("the recovery file is damaged at [members]".into()))?;
+        members.retain(|id, _| !changes.last_known.removed.contains(id));
         let (given, count) = (changes.raft_addresses.len(), members.len());
         if given != 0 && given != count {
             return Err(InitError::Plan(format!(
@@ -206,7 +212,7 @@ impl RecoveryFile {
     ) -> Result<Option<CertificateAuthority>, InitError> {
         let cert = self.replicas[0]
             .file_at("raft", "tls_ca")
-            .map(|cert| String::from_utf8_lossy(&cert).into_owned());
+            .map(|cert| String::from_utf8_lossy(&mux_raft::text_file::pem(&cert)).into_owned());
         let own = cert
             .zip(self.ca_key.as_ref())
             .and_then(|(cert, key)| CertificateAuthority::load(&cert, key).ok());

@@ -300,6 +300,11 @@ impl LinkCore {
         self.stream.as_ref().map_or(0, |stream| stream.outstanding.len())
     }
 
+    /// Returns the earliest expiry among those HTLCs.
+    pub(crate) fn earliest_expiry(&self) -> Option<mux_raft::types::BlockHeight> {
+        self.stream.as_ref()?.outstanding.values().map(|htlc| htlc.request.incoming_expiry).min()
+    }
+
     /// Queues the Raft proposals and LND queries that are due. Event handlers call this as their last step.
     fn pump(&mut self, state: &State, now: MonotonicMs) {
         self.detect_stall(state, now);

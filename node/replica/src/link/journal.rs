@@ -4,22 +4,25 @@
 //! * An HTLC of a hold invoice is journalled before it is proposed, so no application sees ACCEPTED before every part
 //!   is in a journal.
 //! * `writer` adds the later changes, and `restore_check` checks the node once after a restore.
-//! * `cursor` is the writer's position, by which a cluster also notices that it has lost its data.
+//! * `cursor` is the writer's position. `heads` shows whether the proxy has newer data than the cluster.
 //! * `log_copy` copies the Raft log to the proxy, and `fence` shows it the cluster's generation.
 //! * `late_receipts` reads what a restore could not, and `proof` shows that a journal's downtime hides nothing.
 
 mod cursor;
 mod fence;
 mod gaps;
+mod heads;
 mod late_receipts;
 mod log_copy;
 mod proof;
 mod restore_check;
 mod writer;
 
+pub use cursor::{lacked_event_ms, tail_ms};
 pub use fence::FenceView;
 pub(super) use fence::{FenceVerdicts, follow_fence, generation_source};
 pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};
+pub(super) use heads::{Comparison, Evidence, keep_compared};
 pub use log_copy::log_position;
 pub(super) use log_copy::{copy_log, excuse_late_copies};
 pub use proof::{KnownHtlcs, is_provable};
@@ -40,14 +43,10 @@ use muxd_front_node::{LndClient, LndError};
 use muxd_lightning::keys::JournalKey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
 
 /// The proxy's limit for one record.
 const RECORD_BYTES_MAX: usize = 1 << 20;
-
-#[doc(hidden)]
-pub const LOST_CLUSTER_REMEDY: &str = "Stop the replicas and restore a backup with `muxd restore`. To start \
-     without the earlier invoices instead, stop the proxy and delete its journal directory.";
 
 /// What a replica last learned about a front node's journal.
 #[derive(Clone, Debug, Default)]
@@ -60,8 +59,6 @@ pub enum JournalView {
     Absent,
     /// The last attempt to read the status or to write receipts failed.
     Failing(String),
-    /// The journal has events that this cluster lacks, so the cluster does not use the node.
-    OfLostCluster,
     Present(JournalStatus),
 }
 
@@ -73,10 +70,8 @@ pub(super) enum JournalError {
     Consensus(#[from] ProposeError),
     #[error(transparent)]
     Archive(#[from] ArchiveUnreadable),
-    #[error(
-        "the receipt journal has invoices that this cluster lacks, so the cluster does not use this front node"
-    )]
-    ClusterLost,
+    #[error("{0}")]
+    Refused(&'static str),
 }
 
 /// Creates the receipts for one front node's journal.
@@ -87,22 +82,28 @@ pub(super) struct ReceiptSource {
     pub(super) key: Option<JournalKey>,
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) blocking: BlockingRunner,
-    /// Whether the last [`Self::check_cursor`] passed. Standbys check in advance, so that a takeover does not wait.
-    pub(super) is_checked: Arc<AtomicBool>,
+    /// The comparison with the current connection's proxy. Standbys compare in advance, so that a takeover does not wait.
+    pub(super) compared: watch::Sender<Option<Comparison>>,
     /// Whether the node has several endpoints, so that replicas may have bypassed a proxy.
     pub(super) can_bypass: bool,
     pub(super) verdicts: FenceVerdicts,
 }
 
 impl ReceiptSource {
-    fn is_journal_checked(&self) -> bool {
-        self.is_checked.load(Ordering::Relaxed)
+    /// Returns the evidence of an endpoint that has no journal.
+    pub(super) const fn without_journal(&self) -> Evidence {
+        if self.can_bypass { Evidence::NoHead } else { Evidence::NoJournal }
     }
 
-    async fn check_cursor(&self, cursor: &[u8]) -> Result<(), JournalError> {
-        let is_lost = cursor::is_of_lost_cluster(self, cursor).await?;
-        self.is_checked.store(!is_lost, Ordering::Relaxed);
-        if is_lost { Err(JournalError::ClusterLost) } else { Ok(()) }
+    /// Returns once the link may act on its proxy.
+    pub(super) async fn until_compared(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.compared.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Stops the link until its proxy is compared again, because a cursor is beyond the cluster's state.
+    fn compare_again(&self) {
+        self.compared.send_replace(None);
     }
 
     /// Does what must precede a proposal for a node with a journal.
@@ -110,12 +111,10 @@ impl ReceiptSource {
         if !starts_session(command) {
             return self.write_ahead(client, command).await;
         }
-        // Without its invoices, a cluster would fail accepted hold invoices, and settle paid stateless ones again.
         // A journal that does not respond has its own alarm, and must not stop payments.
-        if (!self.is_journal_checked() || self.is_new_node())
+        if self.is_new_node()
             && let Ok(Some(status)) = client.update_journal(UpdateJournalRequest::default()).await
         {
-            self.check_cursor(&status.cursor).await?;
             self.close_gaps_of_new_node(client, &status).await?;
         }
         Ok(())

@@ -2,6 +2,7 @@ use super::assign;
 use super::journal::{FenceVerdicts, FenceView, excuse_late_copies};
 use super::node_locks::NodeLocks;
 use super::refusals::{RecentRefusals, RefusedHtlc};
+use super::start_check::confirm_state;
 use super::status::LinkPhase;
 use super::supervisor::{Supervisor, SupervisorContext};
 use super::view::{CurrentConnection, FrontNodeView, NodeFacts};
@@ -140,6 +141,16 @@ impl Links {
         let registered = Arc::clone(&shared.definition).register_initial(Arc::clone(&shared.consensus));
         links.tasks.spawn(links.stop.clone().run_until_cancelled_owned(Box::pin(registered)));
         links.follow(&shared);
+        let (running, consensus, definition) =
+            (Arc::clone(&links.running), Arc::clone(&shared.consensus), Arc::clone(&shared.definition));
+        links.tasks.spawn(links.stop.clone().run_until_cancelled_owned(Box::pin(async move {
+            let comparisons = || {
+                let effective = consensus.state().read(|state| definition.refresh(state));
+                let running = running.read();
+                effective.fronts.keys().map(|node| running.get(node)?.connection.comparison()).collect()
+            };
+            confirm_state(&*consensus, comparisons).await;
+        })));
         let following = links.clone();
         links.tasks.spawn(async move { following.follow_targets(shared).await });
         links.tasks.close();
@@ -278,6 +289,11 @@ impl Links {
             }
         }
         found
+    }
+
+    /// Returns the alias of a front node whose proxy has recently refused this cluster for the sake of another.
+    pub(crate) fn node_of_other_cluster(&self) -> Option<String> {
+        self.verdicts.node_of_other_cluster()
     }
 
     /// Returns once a front node has confirmed that it serves this cluster. A node without a fence serves every cluster.

@@ -27,7 +27,7 @@ use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
 use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
-use super::journal::{FenceVerdicts, ReceiptSource, generation_source};
+use super::journal::{Comparison, FenceVerdicts, ReceiptSource, generation_source};
 use super::lnd_calls::finals::HtlcUpdate;
 use super::lnd_calls::resolution_tasks::ResolutionTasks;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
@@ -133,6 +133,8 @@ pub(super) struct Supervisor {
     client: Option<LndClient>,
     /// Whether the connected node has passed the preflight checks.
     is_checked: bool,
+    /// The comparison with the connected node's proxy. Without it, the link acts as if it had no quorum.
+    compared: state_watch::Receiver<Option<Comparison>>,
     stream: Option<Stream>,
     /// Whether `stream` was opened with a macaroon that has since been replaced.
     has_old_macaroon: bool,
@@ -194,7 +196,7 @@ impl Supervisor {
                 key: parts.screener.journal_key(),
                 consensus: Arc::clone(&parts.consensus),
                 blocking: parts.wiring.blocking.clone(),
-                is_checked: Arc::default(),
+                compared: state_watch::Sender::new(None),
                 can_bypass: parts.front.endpoints.len() > 1,
                 verdicts: parts.verdicts.clone(),
             },
@@ -211,6 +213,7 @@ impl Supervisor {
             jobs,
             client: None,
             is_checked: false,
+            compared: state_watch::channel(None).1,
             has_old_macaroon: false,
             stream: None,
             held_since: None,
@@ -285,6 +288,7 @@ impl Supervisor {
                     let status = raft.borrow_and_update().clone();
                     self.raft_changed(status);
                 }
+                Ok(()) = self.compared.changed() => self.comparison_changed(),
                 Ok(()) = gone.changed() => self.gone.clone_from(&gone.borrow_and_update()),
                 Ok(()) = awaited.changed() => {}
                 () = sleep_until(self.scanned_at + SCAN_INTERVAL), if self.scan_due => {}
@@ -372,21 +376,7 @@ impl Supervisor {
 
     fn node_update(&mut self, node_update: FrontNodeUpdate) {
         match node_update {
-            FrontNodeUpdate::Connected { client, is_checked } => {
-                self.parts.status.write().endpoint = Some(client.endpoint().to_owned());
-                tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
-                self.parts.connection.connected(
-                    LndClient::clone(&client),
-                    &self.parts.front,
-                    self.jobs.receipts.clone(),
-                );
-                self.core.backend = client.kind().properties();
-                self.metrics.kind(client.kind());
-                self.client = Some(*client);
-                self.is_checked = is_checked;
-                self.listed_at = Instant::now();
-                self.admitted();
-            }
+            FrontNodeUpdate::Connected { client, is_checked } => self.connected(*client, is_checked),
             FrontNodeUpdate::Admitted => {
                 tracing::info!(front_node = %self.parts.front.alias, "switched to a new macaroon");
                 self.admitted();
@@ -443,6 +433,20 @@ impl Supervisor {
         }
     }
 
+    fn connected(&mut self, client: LndClient, is_checked: bool) {
+        self.parts.status.write().endpoint = Some(client.endpoint().to_owned());
+        tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
+        self.compared =
+            self.parts.connection.connected(client.clone(), &self.parts.front, self.jobs.receipts.clone());
+        self.core.backend = client.kind().properties();
+        self.metrics.kind(client.kind());
+        self.client = Some(client);
+        self.is_checked = is_checked;
+        self.listed_at = Instant::now();
+        self.comparison_changed();
+        self.admitted();
+    }
+
     /// Clears errors and backoff after a new connection or macaroon, and checks the macaroon's permissions.
     fn admitted(&mut self) {
         self.clear_error();
@@ -496,6 +500,7 @@ impl Supervisor {
         self.reaches(false);
         self.metrics.room(InboundLiquidity::default());
         self.close_stream();
+        self.comparison_changed();
         self.parts.connection.note_error(error);
     }
 
@@ -518,7 +523,13 @@ impl Supervisor {
         }
     }
 
-    fn raft_changed(&mut self, status: RaftStatus) {
+    fn comparison_changed(&mut self) {
+        let status = self.parts.consensus.status().borrow().clone();
+        self.raft_changed(status);
+    }
+
+    fn raft_changed(&mut self, mut status: RaftStatus) {
+        status.quorum &= self.client.is_none() || self.compared.borrow().is_some();
         let leader_changed = status.leader != self.raft.leader || status.term != self.raft.term;
         let quorum = status.quorum;
         if !quorum {
@@ -543,6 +554,11 @@ impl Supervisor {
         self.core.set_catching_up(is_starting || (self.raft.quorum && self.catch_up != CatchUpState::Done));
         self.with_core(LinkCore::tick);
         self.metrics.outstanding(self.core.held());
+        self.parts.connection.note_earliest_expiry(if self.raft.quorum {
+            None
+        } else {
+            self.core.earliest_expiry()
+        });
         self.verify_channels();
         self.report_slots();
     }

@@ -1,10 +1,12 @@
 //! What the API needs from the links beyond their status.
 
-use super::journal::{FenceView, JournalView, ReceiptSource, copy_log, follow_fence, keep_journal};
+use super::journal::{
+    Comparison, FenceView, JournalView, ReceiptSource, copy_log, follow_fence, keep_compared, keep_journal,
+};
 use super::lnd_calls::{firewall, graph};
 use super::reach::{ChannelList, ListedChannel, Reach};
 use mux_proto::lnrpc::GetInfoResponse;
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_common::task;
 use muxd_front_node::{FrontNodeConfig, LndClient, LndError, NodeKind, Outage};
 use parking_lot::RwLock;
@@ -44,6 +46,10 @@ pub struct FrontNodeView {
     pub protection: ProtectionGaps,
     pub journal: JournalView,
     pub fence: FenceView,
+    /// Whether the node is connected, and its proxy has no newer data than the cluster.
+    pub(crate) is_compared: bool,
+    /// The earliest expiry of an HTLC that waits on this replica's stream for lack of a quorum.
+    pub earliest_expiry: Option<BlockHeight>,
     /// Whether the node is known to fail every blinded HTLC.
     pub refuses_blinded: bool,
     /// The `version` of the node's last `GetInfo` response. Empty before the first.
@@ -100,6 +106,7 @@ pub(super) struct CurrentConnection {
     protection: Arc<RwLock<ProtectionGaps>>,
     refuses_blinded: Arc<RwLock<bool>>,
     version: Arc<RwLock<String>>,
+    earliest_expiry: Arc<RwLock<Option<BlockHeight>>>,
     condition: Arc<RwLock<LinkCondition>>,
 }
 
@@ -133,6 +140,7 @@ struct Connection {
     reach: SharedReach,
     journal: Arc<RwLock<JournalView>>,
     fence: Arc<RwLock<FenceView>>,
+    compared: watch::Receiver<Option<Comparison>>,
     /// The time of the last response to `GetInfo`, or of the connection.
     info_at: Instant,
     _task: AbortOnDropHandle<()>,
@@ -140,7 +148,17 @@ struct Connection {
 
 impl CurrentConnection {
     /// Starts following the node's reach and, behind a proxy, sending it the firewall rules, the receipts and the Raft log.
-    pub(super) fn connected(&self, client: LndClient, front: &FrontNodeConfig, receipts: ReceiptSource) {
+    /// Returns the comparison with that proxy, before which the link must not act.
+    pub(super) fn connected(
+        &self,
+        client: LndClient,
+        front: &FrontNodeConfig,
+        mut receipts: ReceiptSource,
+    ) -> watch::Receiver<Option<Comparison>> {
+        let revision = receipts.consensus.state().suspension().revision();
+        let direct = Comparison { revision, evidence: receipts.without_journal() };
+        receipts.compared = watch::Sender::new((!client.is_shared()).then_some(direct));
+        let compared = receipts.compared.subscribe();
         let ((lists, listed), reach) = (watch::channel(ChannelList::default()), SharedReach::default());
         let (lnd, published, node, alias) =
             (client.clone(), Arc::clone(&reach), front.node, front.alias.clone());
@@ -150,12 +168,14 @@ impl CurrentConnection {
             let show = |view| *shown.write() = view;
             let rules = async {
                 if lnd.is_shared() {
+                    receipts.until_compared().await;
                     firewall::distribute_rules(&lnd, &*receipts.consensus, &alias).await;
                 }
             };
             tokio::join!(
                 rules,
                 follow_fence(&receipts, &lnd, &alias, &verdict),
+                keep_compared(&receipts, &lnd, (&alias, &verdict), &show),
                 keep_journal(&receipts, &lnd, (&alias, &verdict), &show),
                 copy_log(&receipts, &lnd, &verdict),
                 graph::follow_reach(&lnd, node, listed, |reach| *published.write() = Some(reach))
@@ -168,9 +188,19 @@ impl CurrentConnection {
             reach,
             journal,
             fence,
+            compared: compared.clone(),
             info_at: Instant::now(),
             _task: AbortOnDropHandle::new(task),
         });
+        compared
+    }
+
+    pub(super) fn comparison(&self) -> Option<Comparison> {
+        self.connection.read().as_ref().and_then(|connection| *connection.compared.borrow())
+    }
+
+    pub(super) fn note_earliest_expiry(&self, expiry: Option<BlockHeight>) {
+        *self.earliest_expiry.write() = expiry;
     }
 
     pub(super) fn note_info(&self, info: &GetInfoResponse) {
@@ -261,6 +291,8 @@ impl CurrentConnection {
             is_chain_stalled: connection
                 .as_ref()
                 .is_some_and(|one| one.info_at.elapsed() > CHAIN_STALLED_AFTER),
+            is_compared: connection.as_ref().is_some_and(|one| one.compared.borrow().is_some()),
+            earliest_expiry: *self.earliest_expiry.read(),
             fence: connection.as_ref().map(|connection| connection.fence.read().clone()).unwrap_or_default(),
             journal: connection
                 .as_ref()

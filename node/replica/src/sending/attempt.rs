@@ -228,18 +228,18 @@ impl AttemptTracker<'_> {
         loop {
             match self.track().await {
                 Ok(Verdict::Ended(outcome)) => return outcome,
-                Ok(Verdict::NeedsFence) if planted(Mutant::SendRepeats) => {
+                Ok(Verdict::NeedsCutoff) if planted(Mutant::SendRepeats) => {
                     self.request.expires_at_ms = self.sender.now_ms() + 10_000;
                     if let Some(outcome) = self.send(self.sender.permits.force()).await {
                         return outcome;
                     }
                 }
-                Ok(Verdict::NeedsFence) if self.is_fenced().await => {
+                Ok(Verdict::NeedsCutoff) if self.is_cut_off().await => {
                     // Only a record that is read after this proof counts.
-                    self.fate = RequestDelivery::Fenced;
+                    self.fate = RequestDelivery::CutOff;
                     continue;
                 }
-                Ok(Verdict::NeedsFence) => {
+                Ok(Verdict::NeedsCutoff) => {
                     self.doubt("the request has not reached LND, and LND's clock has not passed its expiry")
                 }
                 Ok(Verdict::Unclear(why)) => self.doubt(why),
@@ -254,7 +254,7 @@ impl AttemptTracker<'_> {
     /// Sends the request, and returns the outcome if the call itself proves it. The permit is kept for as long as the
     /// payment depends on this process.
     async fn send(&mut self, permit: SendPermit) -> Option<Outcome> {
-        precondition!(self.fate == RequestDelivery::Pending, "a refused or fenced request is never sent");
+        precondition!(self.fate == RequestDelivery::Pending, "a refused or cut-off request is never sent");
         let payment = self.sender.open_payment(&self.hash, self.request.tag)?;
         let refused = |why: &str| failure(FailureReason::Refused, why);
         let prepare = async {
@@ -292,7 +292,7 @@ impl AttemptTracker<'_> {
             Ok(None) => return Some(Outcome::Failed(failure(FailureReason::Refused, core::UNREACHABLE))),
             Ok(Some(response)) => {
                 let _permit = Some(permit).filter(|_| !response.metadata().contains_key(HOLDS_CALL));
-                match self.follow(Verdict::NeedsFence, response.into_inner()).await {
+                match self.follow(Verdict::NeedsCutoff, response.into_inner()).await {
                     Verdict::Ended(outcome) => return Some(outcome),
                     _ => self.doubt("the connection to the front node broke"),
                 }
@@ -371,7 +371,7 @@ impl AttemptTracker<'_> {
             Verdict::Ended(Outcome::Succeeded(_)) if let Some(msat) = sent_msat => {
                 self.sent_msat.get_or_init(|| msat);
             }
-            Verdict::Ended(_) | Verdict::NeedsFence => {}
+            Verdict::Ended(_) | Verdict::NeedsCutoff => {}
         }
         verdict
     }
@@ -385,7 +385,7 @@ impl AttemptTracker<'_> {
         })
     }
 
-    async fn is_fenced(&self) -> bool {
+    async fn is_cut_off(&self) -> bool {
         // The local clocks prove nothing. They only avoid calls that would fail.
         let now_ms = self.sender.wiring.clock.wall_ms().max(self.sender.read(State::date_ms));
         if now_ms < self.request.fence_ms {

@@ -22,17 +22,17 @@ pub(super) const OTHER_CLIENT: &str = "another client's payment of the invoice f
 /// How long LND accepts a request's macaroon. LND's clock may be ahead of the replica's by almost this much.
 pub(super) const VALID_MS: u64 = 10_000;
 
-/// The longest time for which one attempt sends HTLCs. It bounds the wait for a fence.
+/// The longest time for which one attempt sends HTLCs. It bounds the wait for a cutoff.
 const TIMEOUT_S_MAX: u16 = 60;
 
 /// The time by which a request's gRPC deadline follows its timeout, so that LND can report the timeout.
 const REPORT_MS: u64 = 1_000;
 
-/// How late LND's timers may fire, and how far its clock may jump back, without breaking the fence.
+/// How late LND's timers may fire, and how far its clock may jump back, without breaking the cutoff.
 const MARGIN_MS: u64 = 10_000;
 
-/// The longest time from the creation of a request to its fence.
-pub(super) const FENCE_MS_MAX: u64 = VALID_MS + TIMEOUT_S_MAX as u64 * 1_000 + REPORT_MS + MARGIN_MS;
+/// The longest time from the creation of a request to its cutoff.
+pub(super) const CUTOFF_MS_MAX: u64 = VALID_MS + TIMEOUT_S_MAX as u64 * 1_000 + REPORT_MS + MARGIN_MS;
 
 /// Creates the request of an attempt that has `left_ms` of the caller's timeout.
 pub(super) fn plan(node: NodePubkey, tag: AttemptTag, now_ms: u64, left_ms: u64) -> AttemptRequest {
@@ -55,8 +55,8 @@ pub(super) enum RequestDelivery {
     Pending,
     /// LND answered the request with this error.
     Refused(String),
-    /// LND's clock has passed the request's fence.
-    Fenced,
+    /// LND's clock has passed the request's cutoff.
+    CutOff,
 }
 
 /// LND's record of a payment hash.
@@ -85,8 +85,8 @@ pub(super) enum Verdict {
     Ended(Outcome),
     /// An HTLC is in flight.
     Confirmed,
-    /// The request may still arrive. Read the record again after the fence.
-    NeedsFence,
+    /// The request may still arrive. Read the record again after the cutoff.
+    NeedsCutoff,
     /// The attempt stays open for this reason.
     Unclear(&'static str),
 }
@@ -123,8 +123,8 @@ pub(super) fn judge(
         }
         Some(RecordStatus::Failed(_)) | None => match fate {
             RequestDelivery::Refused(why) => failed(FailureReason::Refused, why),
-            RequestDelivery::Pending if !planted(Mutant::SendSkipsFence) => Verdict::NeedsFence,
-            RequestDelivery::Pending | RequestDelivery::Fenced => {
+            RequestDelivery::Pending if !planted(Mutant::SendSkipsFence) => Verdict::NeedsCutoff,
+            RequestDelivery::Pending | RequestDelivery::CutOff => {
                 failed(FailureReason::Fenced, "the request did not reach the front node")
             }
         },
@@ -216,8 +216,8 @@ pub(super) fn check_invariants(payment: &OutgoingPayment) {
         }
         let deadline_ms =
             request.expires_at_ms.saturating_add(u64::from(request.timeout_s) * 1_000 + REPORT_MS);
-        let is_fenced = request.timeout_s <= TIMEOUT_S_MAX && request.fence_ms > deadline_ms;
-        assert!(is_fenced, "no HTLC leaves after the fence: {request:?}");
+        let is_cut_off = request.timeout_s <= TIMEOUT_S_MAX && request.fence_ms > deadline_ms;
+        assert!(is_cut_off, "no HTLC leaves after the cutoff: {request:?}");
         let earlier = &payment.attempts[..at];
         let is_new = earlier.iter().all(|attempt| attempt.request.tag != request.tag);
         assert!(is_new, "a tag identifies one attempt in LND's record: {payment:?}");

@@ -1,6 +1,6 @@
 //! Lets a graceful shutdown wait for the requests that depend on this process.
 //!
-//! A request that is committed and not sent keeps its payment in flight until the fence. One whose call ends is aborted
+//! A request that is committed and not sent keeps its payment in flight until the cutoff. One whose call ends is aborted
 //! by LND, unless a proxy holds the call.
 
 use super::Sender;

@@ -138,13 +138,11 @@ impl PayingNodes {
         self.links.views().into_iter().find(|view| view.node == *node)?.client
     }
 
-    /// Returns whether this replica can reach the node only through a proxy that serves this cluster and has a fence.
+    /// Returns whether this replica is connected to the node through a proxy whose fence admits this cluster.
     pub(super) fn is_behind_fence(&self, node: &NodePubkey) -> bool {
-        let has_one_endpoint =
-            self.links.front_nodes().iter().any(|front| front.node == *node && front.endpoints.len() == 1);
         let is_served =
             |view: &FrontNodeView| matches!(view.fence, FenceView::Present(_)) && !view.fence.refuses();
-        has_one_endpoint && self.links.views().iter().any(|view| view.node == *node && is_served(view))
+        self.links.views().iter().any(|view| view.node == *node && is_served(view))
     }
 
     /// Returns a node's channels as they were last listed.
@@ -255,7 +253,7 @@ impl PayingNodes {
                 view.channels.iter().map(|one| one.spendable_msat).fold(0, u64::saturating_add);
             NodeState {
                 node: view.node,
-                is_connected: view.client.is_some(),
+                is_connected: view.is_compared,
                 is_enabled: state.front_node_mode(&view.node) == FrontNodeMode::Active,
                 is_exclusive: state.is_exclusive(&view.node),
                 is_stalled: view.is_chain_stalled,

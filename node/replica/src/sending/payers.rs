@@ -70,7 +70,7 @@ impl Sender {
         });
         let has_quorum = self.consensus.status().borrow().quorum;
         let halts = [
-            (self.consensus.suspension().is_some(), "another generation of this cluster has the proxies"),
+            (self.consensus.suspension().is_some(), "the cluster is suspended"),
             (self.needs_reconciliation(), "the restored cluster has not reconciled its payments"),
             (!has_quorum, "this replica has no quorum"),
             (is_disk_low, "the cluster is low on disk space"),

@@ -1,7 +1,7 @@
 //! After a restore, adopts the payments that the original cluster sent since the backup.
 
 use super::attempt::has_clock_reached;
-use super::core::{FENCE_MS_MAX, PaymentRecord, RecordStatus};
+use super::core::{CUTOFF_MS_MAX, PaymentRecord, RecordStatus};
 use super::nodes::{PayingNodeError, PayingNodes};
 use super::{SendError, Sender, records};
 use anyhow::{Context as _, bail};
@@ -51,12 +51,9 @@ impl Sender {
     pub(super) fn reconcile_if_safe(self: &Arc<Self>) {
         let is_due = self.read(State::needs_payment_reconciliation) && self.consensus.status().borrow().leads;
         let is_safe = |paying: &PayingNodes| {
-            let is_complete =
-                |node| self.read(|state| state.has_all_payments_of(node)) && paying.is_behind_fence(node);
             let (nodes, effective) = (self.nodes_to_read(paying), paying.effective());
-            !nodes.is_empty()
-                && nodes.iter().all(is_complete)
-                && self.read(|state| effective.has_all_payments(state))
+            self.read(|state| effective.reconciles_by_itself(state))
+                && nodes.iter().all(|node| paying.is_behind_fence(node))
         };
         if is_due
             && self.nodes().is_some_and(is_safe)
@@ -78,16 +75,12 @@ impl Sender {
         }
     }
 
-    /// Only the budget admin, or an operator who can edit the configuration, can give up a lost node.
     fn nodes_to_read(&self, paying: &PayingNodes) -> BTreeSet<NodePubkey> {
         let effective = paying.effective();
-        self.read(|state| {
-            let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
-            used.copied().chain(effective.possible_payers()).collect()
-        })
+        self.read(|state| effective.payers_to_reconcile(state))
     }
 
-    /// Fails unless every node that can have paid is read. Even a copy of the Raft log that looks whole may have been cut
+    /// Fails if another cluster may still pay, or unless every node that can have paid is read. Even a copy of the Raft log that looks whole may have been cut
     /// off before a node got the right to pay, so only the configuration or the budget admin can list these nodes.
     fn require_all_read(
         &self,
@@ -95,6 +88,12 @@ impl Sender {
         read: &BTreeSet<NodePubkey>,
         payers: &[String],
     ) -> Result<(), SendError> {
+        if let Some(alias) = paying.links.node_of_other_cluster() {
+            return Err(SendError::Refused(format!(
+                "another cluster may still pay, because the proxy of {alias} does not serve this one: stop the other \
+                 cluster, and repeat the command when `muxcli status` no longer shows MuxClusterFenced"
+            )));
+        }
         let effective = paying.effective();
         // A node that was joined for sending during the reconciliation has not been read.
         if let Some(node) = effective.possible_payers().difference(read).next() {
@@ -140,8 +139,8 @@ impl Sender {
             self.list(node, 0).await.map_err(|why| failed(node, why.into()))?;
         }
         // The last requests of the original cluster may still be on their way.
-        let fence_ms = self.checked_now_ms()? + FENCE_MS_MAX;
-        sleep(Duration::from_millis(FENCE_MS_MAX)).await;
+        let fence_ms = self.checked_now_ms()? + CUTOFF_MS_MAX;
+        sleep(Duration::from_millis(CUTOFF_MS_MAX)).await;
         let mut found = BTreeMap::new();
         for node in &nodes {
             self.await_clock(node, fence_ms).await.map_err(|why| failed(node, why))?;

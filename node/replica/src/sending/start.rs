@@ -259,7 +259,7 @@ impl Sender {
             }
             return self.drive(hash, attempt, Some(permit)).await;
         }
-        // Only this process knows that a late payment was never sent. Any other must wait for the fence.
+        // Only this process knows that a late payment was never sent. Any other must wait for the cutoff.
         while is_unknown && self.open_payment(&hash, id).is_none() && deadline.elapsed() < LATE_COMMIT_WAIT {
             sleep(RETRY_PAUSE).await;
         }
@@ -312,7 +312,7 @@ mod tests {
     use mux_raft::machine::sending::BudgetLimits;
 
     #[tokio::test(start_paused = true)]
-    async fn a_payment_that_is_committed_after_its_call_has_failed_is_failed_without_a_fence() {
+    async fn a_payment_that_is_committed_after_its_call_has_failed_is_failed_without_a_cutoff() {
         let (log, node) = (Arc::new(LocalConsensus::new(1, 1_000)), NodePubkey([2; 33]));
         let (hash, id, msat) = (PaymentHash([1; 32]), AttemptTag([1; 16]), Msat(1_000));
         let commit = |command| log.commit(Command::Sending(Box::new(command)), None);

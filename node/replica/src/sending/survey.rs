@@ -82,7 +82,7 @@ impl Sender {
         let survey = tokio::select! {
             biased;
             survey = self.survey(hash, destination, failed, (within, within)) => survey,
-            // If the process ended first, a payment whose request was never sent would stay in flight until its fence.
+            // If the process ended first, a payment whose request was never sent would stay in flight until its cutoff.
             _ = join(self.permits.closed(), sleep(PROBE_TIMEOUT)) => return None,
         };
         let node = destination.paths.choose(&survey.candidates, failed)?;

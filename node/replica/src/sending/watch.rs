@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long an attempt may go without confirmation from LND before it is in doubt. A fence takes less.
+/// How long an attempt may go without confirmation from LND before it is in doubt. A cutoff takes less.
 const DOUBT_AFTER: Duration = Duration::from_secs(120);
 
 /// A longer gap between two ticks means that the process was paused. Ticks are one second apart.

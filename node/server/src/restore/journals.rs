@@ -5,17 +5,19 @@ use super::takeover::Endpoint;
 use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, SealedRecord, UpdateJournalRequest};
 use mux_raft::archive::Archive;
 use mux_raft::backup::{RecoveredBooks, RestoreError};
+use mux_raft::machine::State;
 use mux_raft::machine::receipt::JournalRecord;
 use mux_raft::machine::recovery::RestoreGap;
-use mux_raft::machine::{ArchiveTip, State};
 use mux_raft::types::{LogTimeMs, NodePubkey};
-use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, LndNet, VerifiedNodes};
+use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, LndNet, Outage, VerifiedNodes};
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::config::Security;
 use muxd_replica::credentials::Keyring;
 use muxd_replica::definition::{Definition, Effective, Vetting};
 use muxd_replica::joined::reference::added_file;
-use muxd_replica::link::{KnownHtlcs, LinksConfig, gap_cause, gap_matters, is_late_bootstrap, is_provable};
+use muxd_replica::link::{
+    KnownHtlcs, LinksConfig, gap_cause, gap_matters, is_late_bootstrap, is_provable, lacked_event_ms, tail_ms,
+};
 use muxd_replica::macaroon::Bakery;
 use muxd_replica::sending::GuardedNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +33,10 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// The number of attempts to read one endpoint.
 const ATTEMPTS: u32 = 3;
+
+/// The beginning of the cause of a gap that may only be due to the machine on which the restore runs.
+pub(super) const UNREACHABLE: &str =
+    "the journal could not be read, because the restore's machine did not reach the proxy";
 
 /// A copy of a front node's journal, for a proxy that cannot be reached.
 pub trait JournalCopy: Send + Sync {
@@ -60,6 +66,10 @@ pub trait JournalCopy: Send + Sync {
     }
 }
 
+/// Returns whether the new cluster's files suit the replayed state. Otherwise the restore fails before it fences a proxy.
+#[doc(hidden)]
+pub type FileCheck<'a> = &'a (dyn Fn(&State) -> bool + Sync);
+
 /// Where a restore finds the journals.
 #[doc(hidden)]
 pub struct JournalSources<'a> {
@@ -70,6 +80,7 @@ pub struct JournalSources<'a> {
     /// The credential keys that the new cluster will have. `None` stands for no key file.
     pub keyring: Option<Arc<Keyring>>,
     pub copies: &'a [Box<dyn JournalCopy>],
+    pub check_files: Option<FileCheck<'a>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -157,7 +168,7 @@ impl JournalSources<'_> {
                 front: &front,
                 books,
                 fenced,
-                archive: (archive, backup.archive_tip()),
+                backup: (backup, archive),
                 known: KnownHtlcs::in_memory(backup, front.node),
                 period,
                 offset_ms: backup.calendar().offset_ms(),
@@ -181,7 +192,7 @@ struct NodeReader<'a> {
     front: &'a FrontNodeConfig,
     books: &'a mut RecoveredBooks,
     fenced: &'a BTreeSet<Endpoint>,
-    archive: (&'a dyn Archive, &'a ArchiveTip),
+    backup: (&'a State, &'a dyn Archive),
     known: KnownHtlcs,
     /// The time of the backup and of the restore.
     period: (LogTimeMs, LogTimeMs),
@@ -199,8 +210,9 @@ impl NodeReader<'_> {
         let (front, mut journals, mut errors) = (self.front, Vec::new(), Vec::new());
         for copy in self.sources.copies.iter().filter(|copy| copy.alias() == front.alias) {
             let mut status = self.read_copy(copy.as_ref(), self.books.since_ms())?;
-            if self.books.is_of_later_generation(&status.cursor) {
-                status = self.read_copy(copy.as_ref(), 0)?;
+            let since_ms = self.since_ms(&status);
+            if since_ms < self.books.since_ms() {
+                status = self.read_copy(copy.as_ref(), since_ms)?;
             }
             journals.push(status);
         }
@@ -216,7 +228,10 @@ impl NodeReader<'_> {
         if journals.is_empty() {
             let cause = errors.first().map_or_else(
                 || "the node has no proxy with a journal".to_owned(),
-                |error| format!("the journal could not be read: {error}"),
+                |error| match error.outage() {
+                    Some(Outage::Endpoint) => format!("{UNREACHABLE}: {error}"),
+                    Some(Outage::Node) | None => format!("the journal could not be read: {error}"),
+                },
             );
             self.add_gap(self.period, &cause);
         }
@@ -226,6 +241,9 @@ impl NodeReader<'_> {
             || (has_copy && front.endpoints.len() > 1);
         let is_proved = !can_bypass && errors.is_empty() && self.is_nothing_missing(&journals).await?;
         for status in &journals {
+            let lacked_ms = lacked_event_ms(self.backup, &status.cursor, self.sources.keys.journal());
+            let lacked_ms = lacked_ms.map_err(|error| RestoreError::Storage(error.to_string()))?;
+            lacked_ms.into_iter().for_each(|time_ms| self.books.branches.note_abandoned(time_ms));
             let (generations, is_later) =
                 (self.generations, self.books.is_of_later_generation(&status.cursor));
             let backup_date_ms = self.period.0.saturating_sub(self.offset_ms);
@@ -262,12 +280,22 @@ impl NodeReader<'_> {
         if !self.is_fenced(endpoint) || !journals.iter().flat_map(|status| &status.gaps).any(is_needed) {
             return Ok(false);
         }
-        let (archive, tip) = self.archive;
+        let (state, archive) = self.backup;
         self.known
-            .add_archived(archive, tip, self.period.0)
+            .add_archived(archive, state.archive_tip(), self.period.0)
             .map_err(|error| RestoreError::Storage(error.to_string()))?;
         let Ok(attached) = self.sources.dialer(self.front, endpoint).attach().await else { return Ok(false) };
-        Ok(self.known.explain_node(&attached.client).await)
+        let Some(unexplained) = self.known.explain_node(&attached.client).await else { return Ok(false) };
+        self.books.unexplained.insert(self.front.node, unexplained);
+        Ok(true)
+    }
+
+    /// Returns the log time from which a journal must be read. Its last records show whether the backup's history is theirs.
+    fn since_ms(&self, status: &JournalStatus) -> LogTimeMs {
+        if self.books.is_of_later_generation(&status.cursor) {
+            return 0;
+        }
+        self.books.since_ms().min(tail_ms(&status.cursor, self.sources.keys.journal()).unwrap_or(u64::MAX))
     }
 
     fn is_fenced(&self, endpoint: &EndpointConfig) -> bool {
@@ -312,9 +340,7 @@ impl NodeReader<'_> {
                 Some(status) => break status,
             }
         };
-        let since_ms =
-            if self.books.is_of_later_generation(&first.cursor) { 0 } else { self.books.since_ms() };
-        let mut reader = client.read_journal(since_ms).await?;
+        let mut reader = client.read_journal(self.since_ms(&first)).await?;
         loop {
             let message = reader.message().await?;
             self.add(&message.records)?;
@@ -332,6 +358,7 @@ impl NodeReader<'_> {
             if let Some(record) = self.sources.keys.journal().open(&self.front.node, sealed) {
                 self.generations.add(record.origin());
                 if let JournalRecord::Receipt(receipt) = &record {
+                    self.books.branches.add_head(self.backup.0, &receipt.head());
                     self.known.add_receipt(receipt);
                 }
                 self.books.add(record)?;

@@ -3,7 +3,7 @@
 use super::JournalSources;
 use super::takeover::Endpoint;
 use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord};
-use mux_raft::backup::{LogChunk, LogReplay, RestoreError};
+use mux_raft::backup::{Branches, CopyScan, LogChunk, LogReplay, RestoreError};
 use mux_raft::machine::State;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{EndpointConfig, FrontNodeConfig};
@@ -32,6 +32,44 @@ impl JournalSources<'_> {
             }
         }
         Ok(statuses)
+    }
+
+    /// Reads the copies again, for signs of another history than the state's. Only a whole copy shows one from before the term ids.
+    pub(super) async fn find_branches(
+        &self,
+        state: &State,
+        statuses: &BTreeMap<Endpoint, JournalStatus>,
+    ) -> Result<Branches, RestoreError> {
+        let (mut branches, key) = (Branches::default(), self.keys.journal());
+        for front in self.fronts(state).into_values() {
+            let mut add = |scan: &mut CopyScan, records: Vec<SealedRecord>| {
+                for sealed in records {
+                    let chunk = key.open_log(&front.node, &sealed).and_then(|bytes| LogChunk::decode(&bytes));
+                    chunk.iter().for_each(|chunk| branches.add_chunk(state, scan, (chunk, sealed.time_ms)));
+                }
+            };
+            for copy in self.copies.iter().filter(|copy| copy.alias() == front.alias) {
+                let mut scan = CopyScan::default();
+                let mut take = |records| {
+                    add(&mut scan, records);
+                    Ok(())
+                };
+                copy.read_log(0, &mut take)
+                    .map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", copy.alias())))?;
+            }
+            for endpoint in &front.endpoints {
+                if !statuses.contains_key(&(front.node, endpoint.address.clone())) {
+                    continue;
+                }
+                let mut scan = CopyScan::default();
+                let mut take = |records| {
+                    add(&mut scan, records);
+                    Ok(())
+                };
+                Box::pin(self.read_log((&front, endpoint), 0, &mut take)).await?;
+            }
+        }
+        Ok(branches)
     }
 
     /// Returns `None` if the endpoint has no copy or fails. The receipts show whether that leaves a gap.

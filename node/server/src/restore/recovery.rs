@@ -1,7 +1,9 @@
 //! Turns a backup's state into that of a new cluster: replays the Raft log, fences the proxies, and adds the receipts.
 
 use super::JournalSources;
+use super::takeover::Endpoint;
 use super::time::RestoreClock;
+use mux_proto::mux::proxy::v1::JournalStatus;
 use mux_raft::archive::Archive;
 use mux_raft::backup::{LogReplay, RecoveredBooks, RecoveryReport, ReplayLimit, RestoreError};
 use mux_raft::clock::Clock;
@@ -10,10 +12,11 @@ use mux_raft::machine::clock::Calendar;
 use mux_raft::machine::model::Invoice;
 use mux_raft::machine::receipt::RecordOrigin;
 use mux_raft::machine::recovery::Takeover;
-use mux_raft::types::LogIndex;
+use mux_raft::replica::note_fencing_restore;
+use mux_raft::types::{LogIndex, NodePubkey, PaymentHash};
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -45,6 +48,10 @@ pub struct Recovered {
     pub newest_key: u32,
     /// The aliases of the front nodes that may have seen later entries than the state has.
     pub incomplete: Vec<String>,
+    /// Whether the backup's cluster has had another history, because its data was rolled back.
+    pub has_fork: bool,
+    /// The payments with a pending HTLC that no record explains.
+    pub unexplained: BTreeSet<PaymentHash>,
     /// The alias and address of each endpoint through which an earlier cluster can still act.
     pub unfenced: Vec<(String, String)>,
     /// The aliases of the front nodes that were not contacted, because their address in the backup may be forged.
@@ -56,11 +63,19 @@ pub struct Recovered {
     pub clocks: String,
 }
 
+/// See [`Recovered`] and [`Takeover`].
+#[derive(Default)]
+struct NodeStandings {
+    unfenced: Vec<(String, String)>,
+    incomplete: Vec<String>,
+    complete_payers: BTreeSet<NodePubkey>,
+}
+
 /// Receives each recovered payment.
 pub type PaymentSink<'a> = dyn FnMut(&Invoice, &Calendar) -> io::Result<()> + Send + 'a;
 
 impl JournalSources<'_> {
-    /// Changes the state and its archive. Temporary data is kept in `dir`, or else in memory. Blocks between its calls.
+    /// Changes the state and its archive. `dir` becomes the data directory, and has the temporary data. Blocks between its calls.
     pub async fn recover(
         &self,
         (state, archive, dir): (&mut State, &dyn Archive, Option<&Path>),
@@ -75,6 +90,11 @@ impl JournalSources<'_> {
         if options.replay.index > state.applied().index {
             self.read_logs(state, &mut replay).await?;
             replay.apply(state, archive)?;
+            if self.check_files.is_some_and(|suit| !suit(state)) {
+                return Err(RestoreError::Refused(
+                    "the cluster changes during the restore: repeat the command".into(),
+                ));
+            }
             self.require_credential_key(state)?;
         }
         let fences = Box::pin(self.take_over(state, rng.random(), options.is_dry_run)).await;
@@ -86,31 +106,24 @@ impl JournalSources<'_> {
                  lost replicas instead, or stop the cluster first. For a drill, add --dry-run"
             )));
         }
+        let noted = dir.filter(|_| !fences.fenced.is_empty()).map(note_fencing_restore);
+        noted.transpose().map_err(RestoreError::Storage)?;
         let logs = self.read_logs(state, &mut replay).await?;
         replay.apply(state, archive)?;
         self.require_credential_key(state)?;
 
         let (replayed, last_copied) = ((state.origin(), state.chain_hash()), replay.last_copied());
         let (is_definition_confirmed, newest_key) = (replay.is_definition_confirmed(), replay.newest_key());
-        let (mut unfenced, mut incomplete, mut complete_payers) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for front in self.fronts(state).into_values() {
-            let mut endpoints = front.endpoints.iter().map(|endpoint| (front.node, endpoint.address.clone()));
-            let open: Vec<_> =
-                endpoints.clone().filter(|endpoint| !fences.fenced.contains(endpoint)).collect();
-            if open.is_empty()
-                && endpoints.all(|one| logs.get(&one).is_some_and(|copy| self.has_all_of(state, copy)))
-            {
-                complete_payers.insert(front.node);
-            } else {
-                incomplete.push(front.alias.clone());
-            }
-            unfenced.extend(open.into_iter().map(|(_, address)| (front.alias.clone(), address)));
-        }
-
+        let branches = Box::pin(self.find_branches(state, &logs)).await?;
         let time = RestoreClock::read(self, state, clock).await;
         let payers = replay.payers().clone();
         let mut books = RecoveredBooks::after(replay, state);
+        books.branches = branches;
         let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
+        let has_fork = books.branches.has_fork;
+        let NodeStandings { unfenced, incomplete, complete_payers } =
+            self.standings(state, &fences.fenced, &if has_fork { BTreeMap::new() } else { logs });
+        let unexplained = books.unexplained.values().flatten().map(|htlc| htlc.hash).collect();
         books.takeover = Some(Takeover {
             token: fences.token,
             unread,
@@ -132,11 +145,36 @@ impl JournalSources<'_> {
             is_definition_confirmed,
             newest_key,
             incomplete,
+            has_fork,
+            unexplained,
             unfenced,
             unconfirmed: self.unconfirmed_nodes(state).await,
             used_by_running_cluster: fences.used_by_running_cluster,
             has_later_generation: fences.has_later_generation,
             clocks: time.finish(state),
         })
+    }
+
+    /// `logs` has the status of each copy of the Raft log that has the state's history.
+    fn standings(
+        &self,
+        state: &State,
+        fenced: &BTreeSet<Endpoint>,
+        logs: &BTreeMap<Endpoint, JournalStatus>,
+    ) -> NodeStandings {
+        let mut found = NodeStandings::default();
+        for front in self.fronts(state).into_values() {
+            let mut endpoints = front.endpoints.iter().map(|endpoint| (front.node, endpoint.address.clone()));
+            let open: Vec<_> = endpoints.clone().filter(|endpoint| !fenced.contains(endpoint)).collect();
+            if open.is_empty()
+                && endpoints.all(|one| logs.get(&one).is_some_and(|copy| self.has_all_of(state, copy)))
+            {
+                found.complete_payers.insert(front.node);
+            } else {
+                found.incomplete.push(front.alias.clone());
+            }
+            found.unfenced.extend(open.into_iter().map(|(_, address)| (front.alias.clone(), address)));
+        }
+        found
     }
 }

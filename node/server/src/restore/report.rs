@@ -1,7 +1,8 @@
 //! Tells the operator what a restore recovered, and what it could not know.
 
+use super::journals::UNREACHABLE;
 use super::{Recovered, RestoreRequest};
-use mux_raft::backup::{RecoveryReport, RestoreSummary};
+use mux_raft::backup::RestoreSummary;
 use mux_raft::machine::State;
 use mux_raft::machine::credential_key::KeyPhase;
 use mux_raft::machine::level::version_of;
@@ -31,12 +32,13 @@ impl Report<'_> {
             self.replay(),
             self.privileges(),
             payments.to_owned(),
-            findings(&self.recovered.payments, self.state),
+            findings(self.recovered, self.state),
             self.recovered.clocks.clone(),
             self.fences(),
             self.credential_key(),
             if is_dry_run { String::new() } else { self.next_steps() },
             unconfirmed(&self.recovered.unconfirmed),
+            unreachable(self.state),
             gaps(self.state),
         ]
         .concat()
@@ -61,7 +63,7 @@ impl Report<'_> {
                 config.cluster.name
             ),
         };
-        let open = match (self.request.options.void_open, self.state.restore_gaps()) {
+        let open = match (self.state.has_voided_earlier_invoices(), self.state.restore_gaps()) {
             (true, _) => format!(
                 "Cancelled invoices that were open: {}, each with a cancel event. No earlier invoice accepts a new payment, \
                  including stateless and Lightning address invoices.",
@@ -84,6 +86,9 @@ impl Report<'_> {
             format!("Replayed {entries} entries of the Raft log. Everything until {date} is restored.\n");
         let is_running = self.recovered.used_by_running_cluster.is_some();
         let cause = match self.divergence {
+            _ if self.recovered.has_fork => {
+                "the replicas' data was once rolled back, so the Raft log has two histories".into()
+            }
             Some(divergence) => divergence.to_owned(),
             None if *has_later_generation => {
                 "another restore has followed this backup, so prefer a backup of that cluster".into()
@@ -197,7 +202,7 @@ impl Report<'_> {
                 runs.concat()
             ),
             format!(
-                "Check the cluster. HTLCs in doubt: {}; their payments wait until the front nodes have reported on them.\n     \
+                "Check the cluster. Undetermined HTLCs: {}; their payments wait until the front nodes have reported on them.\n     \
                  muxcli --config {first} status\n",
                 self.summary.in_doubt
             ),
@@ -234,15 +239,7 @@ impl Report<'_> {
 
     fn reconciliation(&self) -> String {
         let (path, definition) = (&self.request.replicas[0].0, self.definition);
-        let paying = definition.possible_payers();
-        let used =
-            self.state.nodes_used_for_sending().iter().filter(|node| self.state.front_node(node).is_some());
-        let is_automatic = definition.has_all_payments(self.state)
-            && paying
-                .iter()
-                .all(|node| definition.fronts.get(node).is_some_and(|front| front.endpoints.len() == 1))
-            && used.chain(&paying).all(|node| self.state.has_all_payments_of(node));
-        if is_automatic {
+        if definition.reconciles_by_itself(self.state) {
             return "Sending resumes by itself about two minutes after the start.\n".into();
         }
         let (check, flag) = if definition.knows_all_payers(self.state) {
@@ -262,7 +259,7 @@ impl Report<'_> {
 }
 
 /// Describes the invoices that need the operator's attention.
-fn findings(report: &RecoveryReport, state: &State) -> String {
+fn findings(Recovered { payments: report, unexplained, .. }: &Recovered, state: &State) -> String {
     let holds = state.accepted_sets().filter(|invoice| invoice.needs_preimage()).map(|invoice| &invoice.hash);
     [
         section(
@@ -281,6 +278,11 @@ fn findings(report: &RecoveryReport, state: &State) -> String {
             "No journal has their acceptance, but their applications may have seen it. Before you start the replica, \
              check that they will not pay out twice, and that they will settle or cancel again.",
             state.holds_awaiting_replay(),
+        ),
+        section(
+            "Payments that arrived while a proxy was down",
+            "Only their pending HTLCs can pay these invoices. If one fails, its customer needs a new invoice.",
+            unexplained.iter(),
         ),
         section(
             "WARNING: invoices with a payment that is not in the books",
@@ -311,6 +313,21 @@ fn unconfirmed(aliases: &[String]) -> String {
          describe each such node yourself: with --join and its join file, or with a [[front_nodes]] block in --config. \
          Otherwise the new cluster has no link to the node, whose pending HTLCs can expire, until you repeat its `muxcli \
          front-node add` with --config.\n",
+        line(&aliases.join(", "))
+    )
+}
+
+/// Separates a proxy that only this machine cannot reach from a real gap.
+fn unreachable(state: &State) -> String {
+    let gaps = state.restore_gaps().iter().filter(|gap| gap.cause.starts_with(UNREACHABLE));
+    let aliases: Vec<_> = gaps.map(|gap| gap.alias.as_str()).collect();
+    if aliases.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nWARNING: unreachable from this machine: {}. If those proxies are running, nothing may be missing: discard the \
+         result, and restore again on a machine that reaches them as the replicas do. A new cluster can read their receipts later, \
+         but not their copies of the Raft log.\n",
         line(&aliases.join(", "))
     )
 }

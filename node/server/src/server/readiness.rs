@@ -35,7 +35,7 @@ pub struct Readiness {
     draining: AtomicBool,
     has_lost_files: AtomicBool,
     lacks_key: AtomicBool,
-    in_doubt: AtomicU64,
+    undetermined: AtomicU64,
 }
 
 impl Readiness {
@@ -52,7 +52,7 @@ impl Readiness {
 
     /// Sets the number of HTLCs whose state LND has not yet confirmed after a restore.
     pub fn set_in_doubt(&self, htlcs: u64) {
-        self.in_doubt.store(htlcs, Ordering::Relaxed);
+        self.undetermined.store(htlcs, Ordering::Relaxed);
     }
 
     /// Records whether the replica has lost its files. Its state then never catches up, so it must get no calls at all.
@@ -137,9 +137,9 @@ impl Readiness {
             let words = raft.refusals.iter().map(|(id, why)| format!("replica {id} refuses: {why}"));
             checks.push(check("peers", raft.leader.is_some(), words.collect::<Vec<_>>().join("; ")));
         }
-        let in_doubt = self.in_doubt.load(Ordering::Relaxed);
-        if in_doubt > 0 {
-            let seen = format!("{in_doubt} HTLCs in doubt after a restore; see muxcli status");
+        let undetermined = self.undetermined.load(Ordering::Relaxed);
+        if undetermined > 0 {
+            let seen = format!("{undetermined} undetermined HTLCs after a restore; see muxcli status");
             checks.push(check("reconciled", false, seen));
         }
         let lag = raft.committed.saturating_sub(raft.applied);

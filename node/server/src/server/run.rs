@@ -153,7 +153,7 @@ async fn start(
         );
         of_replica.founding = ENDED;
     }
-    let replica = Replica::start_with(of_replica, wiring).await.map_err(start_error)?;
+    let replica = Replica::start_awaiting_proxies(of_replica, wiring).await.map_err(start_error)?;
     replica.fit_to_volume();
     note_owner(&config).await;
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
@@ -245,6 +245,13 @@ impl RunningReplica {
     ) -> Result<(), RunError> {
         let reloader = Arc::new(Mutex::new(self.reloader(&store, identity)));
         self.serve_certificates(store, Arc::clone(&reloader));
+        let context = Arc::clone(self.node.context());
+        let _issuers = AbortOnDropHandle::new(tokio::spawn(async move {
+            loop {
+                context.note_issuers().await;
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        }));
         let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
         let mut snapshots =
             tokio::time::interval_at(Instant::now() + SNAPSHOT_INTERVAL / 4, SNAPSHOT_INTERVAL);

@@ -77,7 +77,7 @@ fn each_rotation_replaces_all_credentials_and_keeps_applications_budgets_and_sig
         for flag in ["--replace-keys", "--clients-updated"] {
             replica.run("muxcli keys rotate").is(1, flag);
             assert!(fs::read(replica.path("credential-keys")).ok() == stored, "a refusal changed the keys");
-            replica.run(&format!("muxcli certificates renew {flag}")).is(0, "recovery.toml");
+            replica.run(&format!("muxcli certificates renew {flag}")).is(0, "muxd recovery-file");
         }
         rotate(&replica, number);
     }
@@ -101,7 +101,7 @@ fn each_rotation_replaces_all_credentials_and_keeps_applications_budgets_and_sig
 }
 
 #[test]
-fn a_restore_requires_the_key_and_no_earlier_backup_revives_the_old_credentials() {
+fn no_earlier_backup_or_recovery_file_revives_the_old_credentials() {
     let (mut replica, _) = SingleReplica::with_budget_admin();
     replica.run("muxd recovery-file --dir . --save-to old.toml").is(0, "old.toml");
     replica.copy("admin.macaroon", "old.macaroon");
@@ -114,8 +114,15 @@ fn a_restore_requires_the_key_and_no_earlier_backup_revives_the_old_credentials(
     // A replica on its own machine has the key only in its data directory.
     fs::remove_file(replica.path("replica-1/credential-keys")).unwrap();
     replica.run(&format!("muxd restore --config {CONFIG} --dry-run during")).is(0, "stay invalid");
-    replica.run("muxd restore --recovery-file old.toml --dir new during").is(64, "key 1 is missing");
-    assert!(!replica.path("new").exists());
+    replica.run("muxd restore --recovery-file old.toml --dry-run during").is(3, "lacks credential key 1");
+    replica.run("muxd restore --recovery-file old.toml --dir new during").is(0, "lacks credential key 1");
+    let process = Process::replica(&replica.path(&format!("new/{CONFIG}")), &replica.path("log"));
+    replica.wait_readiness(200);
+    for macaroon in ["old.macaroon", "admin.macaroon"] {
+        replica.remote(macaroon, "app list").is(1, "");
+    }
+    replica.remote("new/admin.macaroon", "app list").is(0, "No applications");
+    drop(process);
     for backup in ["before", "during"] {
         let restore = format!("muxd restore --recovery-file recovery.toml --dir from-{backup} {backup}");
         replica.run(&restore).is(0, "stay invalid");

@@ -127,6 +127,9 @@ impl State {
             step.nodes.extend(self.core.front_nodes.keys());
         }
         self.core.applied = at;
+        if entry.is_some() {
+            self.term_ids.note_command(at, extension.and_then(|extension| extension.term_id));
+        }
         let was_all_booked = self.is_all_booked();
         let reply = entry.map(|envelope| self.apply_envelope(&mut step, envelope, extension));
         if was_all_booked && self.feature_level() >= level::LEDGER {
@@ -241,7 +244,7 @@ impl State {
             }
             _ => self.execute(step, command),
         };
-        if let Some(CommandExtension { offer_payments, sent_msat: _, settled_at_ms: _, refusals }) = extension
+        if let Some(CommandExtension { offer_payments, refusals, .. }) = extension
             && !matches!(reply, Reply::Rejected(_))
         {
             for (htlc, payment) in command.htlcs().iter().zip(offer_payments) {

@@ -19,15 +19,17 @@ use super::command::Command;
 use super::credential_key::KeyPhase;
 use super::definition::DefinitionRecords;
 use super::disk_space::DiskSpace;
+use super::history::{TermEntry, TermId, TermIds};
 use super::ledger::Ledger;
 use super::level;
 use super::offers::OfferPayment;
 use super::pruning::PruningProgress;
-use super::recovery::Lineage;
+use super::recovery::{IssuerHistory, Lineage};
 use super::refusals::{Refusals, RefusedHtlc};
 use super::shares::Shares;
-use crate::types::{ApplicationId, Msat};
+use crate::types::{ApplicationId, Msat, PaymentHash};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 tagged_struct! {
     /// The data of a command that its frozen variant has no field for.
@@ -41,6 +43,8 @@ tagged_struct! {
         32 => pub settled_at_ms: Option<u64>,
         /// For a link report: the HTLCs that the link is about to give up without proposing them.
         50 => pub refusals: Vec<RefusedHtlc>,
+        /// For the first commands of a term: the id that its leader chose.
+        60 => pub term_id: Option<TermId>,
     }
 }
 
@@ -54,6 +58,8 @@ tagged_struct! {
         4 => pub owner: Option<ApplicationId>,
         /// For an outgoing payment: what the payee received, unless that is the payment's amount.
         30 => pub sent_msat: Option<Msat>,
+        /// For a receipt: the last command that its writer had applied.
+        61 => pub last_command: Option<TermEntry>,
     }
 }
 
@@ -69,6 +75,9 @@ tagged_struct! {
         14 => pub(super) credential_key: KeyPhase,
         40 => pub(super) ledger: Ledger,
         50 => pub(super) refusals: Refusals,
+        60 => pub(super) term_ids: TermIds,
+        62 => pub(super) unexplained: BTreeSet<PaymentHash>,
+        64 => pub(super) issuers: IssuerHistory,
     }
 }
 
@@ -111,9 +120,9 @@ impl ExtendedCommand {
     /// Returns the highest feature level that the base command or a field of the extension needs.
     pub(super) fn level(&self) -> u16 {
         // Every field is named, so that a new one does not compile until it has a level.
-        let CommandExtension { offer_payments: _, sent_msat: _, settled_at_ms: _, refusals: _ } =
+        let CommandExtension { offer_payments: _, sent_msat: _, settled_at_ms: _, refusals: _, term_id } =
             &self.extension;
-        self.base.level().max(level::EXTENSIONS)
+        self.base.level().max(if term_id.is_some() { level::HEADS } else { level::EXTENSIONS })
     }
 }
 

@@ -6,6 +6,7 @@
 use super::archive::ArchivedInvoice;
 use super::clock::Calendar;
 use super::extension::RecordExtension;
+use super::history::Head;
 use super::model::{Event, EventKind, Htlc, Invoice};
 use super::parts::Part;
 use super::receiving::settle_index::{SettleModeChange, settle_mode_of};
@@ -23,6 +24,8 @@ pub enum JournalRecord {
     Cluster(ClusterRecord),
     /// The corrections of the cluster's dates. It is written only if there are any, which needs feature level 13.
     Calendar(RecordOrigin, Calendar),
+    /// The cluster refuses all invoices of earlier generations, and may have canceled them. Needs feature level 14.
+    Voided(RecordOrigin),
 }
 
 impl JournalRecord {
@@ -57,7 +60,7 @@ impl JournalRecord {
         match self {
             Self::Receipt(receipt) => receipt.origin,
             Self::Cluster(cluster) => cluster.origin,
-            Self::Calendar(origin, _) => *origin,
+            Self::Calendar(origin, _) | Self::Voided(origin) => *origin,
         }
     }
 }
@@ -104,6 +107,14 @@ pub struct Receipt {
     extension: RecordExtension,
 }
 
+impl Receipt {
+    /// Returns how far the history of the receipt's writer had come.
+    #[must_use]
+    pub const fn head(&self) -> Head {
+        Head { origin: self.origin, last_command: self.extension.last_command }
+    }
+}
+
 /// Lets a restore learn of the front nodes and the other restores that are newer than its backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterRecord {
@@ -135,12 +146,12 @@ impl State {
         let invoice = self.invoice(hash)?.clone();
         let keys = invoice.set.iter().flat_map(|set| &set.parts);
         let htlcs = keys.filter_map(|key| self.htlc(key)).cloned().collect();
-        Some(self.receipt_of(self.origin(), ArchivedInvoice { invoice, htlcs }, self.parts_of(hash).to_vec()))
+        Some(self.receipt_of(self.head(), ArchivedInvoice { invoice, htlcs }, self.parts_of(hash).to_vec()))
     }
 
-    /// Returns the receipt of an invoice that was read at `origin`, with those of its events that are still in memory.
+    /// Returns the receipt of an invoice that was read at `head`, with those of its events that are still in memory.
     #[doc(hidden)]
-    pub fn receipt_of(&self, origin: RecordOrigin, found: ArchivedInvoice, parts: Vec<Part>) -> Receipt {
+    pub fn receipt_of(&self, head: Head, found: ArchivedInvoice, parts: Vec<Part>) -> Receipt {
         let ArchivedInvoice { invoice, htlcs } = found;
         let accepted_at_ms = invoice.set.as_ref().map_or(0, |set| set.accepted_at_ms);
         let times = [invoice.created_at_ms, accepted_at_ms, invoice.decided_at_ms, invoice.finalized_at_ms];
@@ -153,9 +164,10 @@ impl State {
             .collect();
         let settle_mode = settle_mode_of(&self.settle_modes, &invoice).copied();
         let unraised_settle_index = self.unraised_settle_index(invoice.settle_index);
-        let extension = RecordExtension::of_invoice(self.feature_level(), &invoice);
+        let mut extension = RecordExtension::of_invoice(self.feature_level(), &invoice);
+        extension.last_command = head.last_command;
         Receipt {
-            origin,
+            origin: head.origin,
             invoice,
             htlcs,
             parts,

@@ -7,7 +7,7 @@
 //! * `commitments`: the rules for accepted hold invoices. `deadlines`: the height at which an undecided set fails.
 //! * `competing_sets`, `junk_parts`, `channel_share`: the defenses against jamming.
 //! * `settle_index`: when LND's API reports an invoice as settled. `part_details`: the details that applications see.
-//! * `reconciliation`: HTLCs that are in doubt after a restore. `recovery::earlier_invoices` adds the rules for
+//! * `reconciliation`: HTLCs that are undetermined after a restore. `recovery::earlier_invoices` adds the rules for
 //!   invoices from before a restore.
 
 pub(super) mod channel_share;

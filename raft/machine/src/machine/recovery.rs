@@ -5,12 +5,15 @@
 //!
 //! * `install` puts the invoices from the journals into a backup's state, before the new cluster starts.
 //! * `earlier_invoices` has the rules for HTLCs that pay an invoice of an earlier generation.
+//! * `coverage` has what is known about each front node, and the invariant. `tls_issuers` says which keys are current.
 //! * `lineage` has what the proxies' fences and journals need. `late_receipts` adds receipts to a running cluster.
 
+mod coverage;
 mod earlier_invoices;
 mod install;
 mod late_receipts;
 mod lineage;
+mod tls_issuers;
 
 pub(super) use earlier_invoices::Admission;
 #[doc(hidden)]
@@ -19,6 +22,8 @@ pub use lineage::FenceToken;
 pub(super) use lineage::Lineage;
 #[doc(hidden)]
 pub use lineage::Takeover;
+pub(super) use tls_issuers::IssuerHistory;
+pub use tls_issuers::TlsIssuers;
 
 use super::apply::ApplyEffects;
 use super::front_nodes::FrontNodeView;
@@ -64,9 +69,15 @@ pub(super) struct Recovery {
     last_pruned_event: u64,
     /// The time until which LND may replay HTLCs of a channel that was closing at a node with a gap.
     closes_until_ms: LogTimeMs,
-    /// Snapshots store this in their extension.
+    /// Snapshots store this and the following fields in their extension.
     #[serde(skip)]
     pub(super) lineage: Lineage,
+    /// The payments with an HTLC that was pending after a proxy's downtime, and that no record explains. An earlier
+    /// generation may have settled it, so no other HTLC may pay the invoice.
+    #[serde(skip)]
+    pub(super) unexplained: BTreeSet<PaymentHash>,
+    #[serde(skip)]
+    pub(super) issuers: IssuerHistory,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,6 +183,17 @@ pub enum RecoveryCommand {
         /// The payment hashes.
         hashes: Vec<PaymentHash>,
     },
+    /// Records pending HTLCs that no record explains, so that only they can pay their invoices. Requires feature level 14.
+    NoteUnexplained {
+        /// The front node.
+        node: NodePubkey,
+        /// The HTLCs, at most [`PENDING_PER_ENTRY_MAX`].
+        htlcs: Vec<PendingHtlc>,
+    },
+    /// Records the issuers of a replica's certificates. Requires feature level 14.
+    NoteIssuers(TlsIssuers),
+    /// Records that a recovery file was written, with the issuers of each replica in it. Requires feature level 14.
+    NoteRecoveryFile(Vec<TlsIssuers>),
 }
 
 impl RecoveryCommand {
@@ -180,6 +202,9 @@ impl RecoveryCommand {
         match self {
             Self::AddReceipt { .. } | Self::FinishJournal { .. } | Self::FinishWithdrawal { .. } => {
                 level::LINEAGE
+            }
+            Self::NoteUnexplained { .. } | Self::NoteIssuers(_) | Self::NoteRecoveryFile(_) => {
+                level::RESTORE_RECORDS
             }
             _ => level::RECOVERY,
         }
@@ -250,7 +275,9 @@ impl State {
     pub(super) fn execute_recovery(&mut self, step: &mut ApplyEffects, command: &RecoveryCommand) -> Reply {
         let Self { recovery, core, extended, .. } = self;
         match command {
-            RecoveryCommand::NotePending { htlcs, .. } if htlcs.len() > PENDING_PER_ENTRY_MAX => {
+            RecoveryCommand::NotePending { htlcs, .. } | RecoveryCommand::NoteUnexplained { htlcs, .. }
+                if htlcs.len() > PENDING_PER_ENTRY_MAX =>
+            {
                 return invalid(format!("more than {PENDING_PER_ENTRY_MAX} in one entry"));
             }
             RecoveryCommand::NotePending { node, htlcs } if recovery.awaits_check(node) => {
@@ -271,7 +298,7 @@ impl State {
             }
             RecoveryCommand::AcceptGaps => {
                 recovery.are_gaps_accepted = true;
-                if recovery.has_doubts() {
+                if recovery.may_lack_payments() {
                     recovery.refuse_earlier_invoices();
                 }
             }
@@ -285,6 +312,11 @@ impl State {
                 for hash in hashes {
                     recovery.lineage.unresolved.remove(&(*hash, *node));
                 }
+            }
+            RecoveryCommand::NoteUnexplained { node, htlcs } => self.note_unexplained(*node, htlcs),
+            RecoveryCommand::NoteIssuers(issuers) => return recovery.issuers.note(*issuers),
+            RecoveryCommand::NoteRecoveryFile(replicas) => {
+                return recovery.issuers.note_recovery_file(replicas);
             }
         }
         Reply::Done
@@ -376,6 +408,27 @@ impl State {
     #[doc(hidden)]
     pub fn refuse_earlier_invoices(&mut self) {
         self.recovery.refuse_earlier_invoices();
+    }
+
+    /// Returns whether the earlier invoices are refused for good, although the restore has no gap that says so.
+    #[doc(hidden)]
+    pub fn has_voided_earlier_invoices(&self) -> bool {
+        let Recovery { voided_before, are_gaps_accepted, .. } = self.recovery;
+        voided_before != 0 && voided_before == self.generation() && !are_gaps_accepted
+    }
+
+    /// Lets only these pending HTLCs pay their invoices.
+    #[doc(hidden)]
+    pub fn note_unexplained(&mut self, node: NodePubkey, htlcs: &[PendingHtlc]) {
+        for htlc in htlcs {
+            let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
+            self.expect_replay(htlc.hash, key, htlc.expiry);
+            self.recovery.unexplained.insert(htlc.hash);
+            self.raise_feature_level(
+                &mut ApplyEffects::default(),
+                level::RESTORE_RECORDS.max(self.feature_level()),
+            );
+        }
     }
 
     /// Records that an earlier generation may have accepted this HTLC.

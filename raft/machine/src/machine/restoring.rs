@@ -1,11 +1,11 @@
 //! Reconciliation with LND after the state was restored from a backup. `receiving::reconciliation` has the rules.
 //!
 //! The original cluster may have made settle or fail decisions after the backup was taken, so a restored cluster checks
-//! with LND first. Every HTLC without a final resolution in the backup is *in doubt* until LND reports its outcome or
+//! with LND first. Every HTLC without a final resolution in the backup is *undetermined* until LND reports its outcome or
 //! replays it on a new stream. LND also replays HTLCs that were resolved long ago, but links only propose those that
 //! the channel still lists, so a proposed replay shows that the HTLC is unresolved.
 //!
-//! While an HTLC of a set is in doubt (below feature level 4: while any HTLC is), the set is not decided, and no
+//! While an HTLC of a set is undetermined (below feature level 4: while any HTLC is), the set is not decided, and no
 //! timeout, block deadline or channel close fails it. LND fails an HTLC back on its own before it expires. LND may also
 //! list an HTLC and never replay it. That blocks only the HTLC's own set, and at most until its expiry.
 //!
@@ -35,19 +35,19 @@ pub struct RestoreStatus {
     pub at: LogPosition,
     /// Log time of the backup.
     pub time_ms: LogTimeMs,
-    /// The number of HTLCs that were in doubt at the time of the restore.
+    /// The number of HTLCs that were undetermined at the time of the restore.
     pub asked: u64,
-    /// HTLCs still in doubt.
+    /// HTLCs still undetermined.
     pub in_doubt: BTreeSet<CircuitKey>,
     /// The differences between LND's reports and the backup.
     pub differences: Vec<BackupDifference>,
-    /// The HTLCs that were still in doubt when an operator stopped the wait.
+    /// The HTLCs that were still undetermined when an operator stopped the wait.
     pub given_up: BTreeSet<CircuitKey>,
     /// The invoices whose settle decision was inferred from LND's reports.
     pub proved: BTreeSet<PaymentHash>,
     /// The front nodes that have had no session since the restore. They may hold HTLCs that arrived after the backup.
     pub unheard: BTreeSet<NodePubkey>,
-    /// Whether the wait for HTLCs in doubt is over, because none are left or an operator stopped it.
+    /// Whether the wait for undetermined HTLCs is over, because none are left or an operator stopped it.
     pub ended: bool,
     /// The log time by which the last front node to connect is assumed to have replayed all its HTLCs.
     pub closes_at_ms: LogTimeMs,
@@ -87,7 +87,7 @@ impl State {
         self.extended.restored.as_ref()
     }
 
-    /// Returns whether HTLCs are still in doubt after a restore.
+    /// Returns whether HTLCs are still undetermined after a restore.
     #[must_use]
     pub fn is_reconciling(&self) -> bool {
         self.extended.is_reconciling()
@@ -107,7 +107,7 @@ impl State {
     }
 
     /// Turns a backup's state into the initial state of a new cluster: clears the link owners and members, and marks
-    /// every HTLC without a final resolution as in doubt.
+    /// every HTLC without a final resolution as undetermined.
     pub fn begin_anew(&mut self) {
         // Forget channel verification: a channel verified after the backup would look unverified and fail its HTLCs.
         self.channels.clear();

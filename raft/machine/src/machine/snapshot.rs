@@ -128,6 +128,9 @@ impl State {
             definition: self.definition.clone(),
             credential_key: self.credential_key,
             ledger: self.ledger.clone(),
+            term_ids: self.term_ids.clone(),
+            unexplained: self.recovery.unexplained.clone(),
+            issuers: self.recovery.issuers.clone(),
         }
     }
 
@@ -142,6 +145,9 @@ impl State {
             definition,
             credential_key,
             ledger,
+            term_ids,
+            unexplained,
+            issuers,
         } = extension;
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
         self.refusals = refusals;
@@ -149,6 +155,7 @@ impl State {
         self.definition = definition;
         self.credential_key = credential_key;
         self.ledger = ledger;
+        (self.term_ids, self.recovery.unexplained, self.recovery.issuers) = (term_ids, unexplained, issuers);
     }
 
     /// Returns a copy of the stored parts of the state, without the indexes, for encoding a snapshot.
@@ -183,6 +190,7 @@ impl State {
             definition: self.definition.clone(),
             credential_key: self.credential_key,
             ledger: self.ledger.clone(),
+            term_ids: self.term_ids.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }

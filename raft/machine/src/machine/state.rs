@@ -15,6 +15,7 @@ use super::definition::DefinitionRecords;
 use super::desired_members::DesiredMembers;
 use super::disk_space::DiskSpace;
 use super::firewall::FirewallRules;
+use super::history::TermIds;
 use super::index::StateIndexes;
 use super::ledger::Ledger;
 use super::level;
@@ -121,6 +122,8 @@ pub struct State {
     pub(super) credential_key: KeyPhase,
     /// The amounts of all payments, from feature level 13 on.
     pub(super) ledger: Ledger,
+    /// The ids of the latest terms, from feature level 14 on.
+    pub(super) term_ids: TermIds,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,
@@ -408,6 +411,12 @@ impl State {
     #[must_use]
     pub fn holder_of(&self, seat: ReplicaId) -> ReplicaId {
         self.member_slots.holder_of(seat)
+    }
+
+    /// Returns the member slot of every replica that has had a data directory, including removed ones.
+    #[doc(hidden)]
+    pub fn member_slots(&self) -> impl Iterator<Item = ReplicaId> {
+        self.extended.stores.replicas().map(|replica| self.seat_of(replica))
     }
 
     /// Maps the id of each current replica that replaced another one to its member slot (the original replica's id).

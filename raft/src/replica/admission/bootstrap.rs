@@ -102,9 +102,7 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
         let waits = if founds {
             match next_bootstrap_step(core, &statuses, &mut since) {
                 BootstrapStep::Begin => {
-                    core.local.known_peers.note_bootstrap();
-                    clear(&core.local);
-                    core.founding.begin_cluster(&core.local).await;
+                    begin_cluster(core).await;
                     return Ok(());
                 }
                 BootstrapStep::Ready => {
@@ -119,6 +117,14 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
         report_wait(core, &mut reminder, &named, waits);
         sleep(RETRY_PAUSE).await;
     }
+}
+
+async fn begin_cluster(core: &ReplicaCore) {
+    core.local.known_peers.note_bootstrap();
+    // A new cluster has nothing to compare yet. Each link still compares its own proxy before it acts.
+    core.local.cell.suspension().confirm(0);
+    clear(&core.local);
+    core.founding.begin_cluster(&core.local).await;
 }
 
 /// Returns the peers to query: the configured initial members and the leaders that they reported.

@@ -68,7 +68,7 @@ async fn tick(proposer: &Proposer) {
     loop {
         proposer.local.beat.next(if is_behind { BACKLOG_STEP } else { STEP }).await;
         // A suspended cluster keeps its data, so nothing may expire.
-        let Some(term) = leads(&proposer.local).filter(|_| proposer.local.suspension.lock().is_none()) else {
+        let Some(term) = leads(&proposer.local).filter(|_| proposer.local.may_act()) else {
             is_behind = false;
             continue;
         };
@@ -89,7 +89,8 @@ async fn tick(proposer: &Proposer) {
 async fn note_logs(core: &ReplicaCore) {
     loop {
         core.local.beat.next(NOTE_EVERY).await;
-        if leads(&core.local).is_none() || core.local.feature_level() < level::STORES {
+        if leads(&core.local).is_none() || !core.local.may_act() || core.local.feature_level() < level::STORES
+        {
             continue;
         }
         let ends = core.confirmed.unnoted_ends(&core.local.cell);

@@ -138,3 +138,16 @@ fn a_late_receipt_removes_the_settle_intent_of_the_invoice_that_it_replaces() {
     new.run(Command::Recovery(RecoveryCommand::AddReceipt { receipt, are_numbers_free: true }));
     assert_eq!((new.state_of(1), has_intent(&new)), (InvoiceState::Settling, false));
 }
+
+#[test]
+fn only_an_unexplained_htlc_itself_can_pay_its_invoice_and_other_invoices_stay_payable() {
+    let mut new = restored(false, NOW + 60_000);
+    let htlcs = vec![PendingHtlc { chan_id: 7, htlc_id: 1, hash: hash(2), expiry: EXPIRY }];
+    connect(&mut new, 1);
+    new.run(Command::Recovery(RecoveryCommand::NoteUnexplained { node: node(1), htlcs }));
+    check(&mut new, 1, 1);
+    withdraw(&mut new);
+    assert_eq!(details(new.judge(2, stored(2, 5))), DetailsCause::Canceled);
+    assert_eq!(new.judge(2, stored(1, 6)), Verdict::Settle);
+    assert_eq!(new.judge(1, stored(2, 1)), Verdict::Settle);
+}

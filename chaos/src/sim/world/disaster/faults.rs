@@ -36,6 +36,8 @@ enum Fault {
     RestartLnd,
     /// The payer of an accepted hold invoice closes the channel.
     ForceClose,
+    /// The first node's proxy loses its directory, with its journals and its fence.
+    WipeProxy,
 }
 
 /// Why the first front node's journal is incomplete.
@@ -59,6 +61,8 @@ pub(super) struct FaultPlan {
     crashed: BTreeSet<NodePubkey>,
     /// Whether the current cluster has had that time at least once. It can repair a journal only from its own cursor.
     has_cursors: bool,
+    /// Whether [`Fault::WipeProxy`] has happened.
+    pub(super) is_wiped: bool,
     /// The last time at which a process or a link was down.
     disturbed_at: SimTime,
 }
@@ -69,7 +73,7 @@ impl FaultPlan {
         let all =
             [Fault::CrashReplica, Fault::CrashProxy, Fault::CrashLnd, Fault::RestartLnd, Fault::ForceClose];
         // Only a journal without another gap can prove that it is complete.
-        let enabled =
+        let mut enabled: Vec<_> =
             all.into_iter().filter(|_| rng.random_bool(0.35) && !Disaster::delays_journal(seed)).collect();
         let journal =
             [NoProxy, FailingDisk, Lost, Unreachable].choose(rng).copied().filter(|_| rng.random_bool(0.35));
@@ -77,6 +81,9 @@ impl FaultPlan {
             Some(Lost)
         } else if Disaster::delays_journal(seed) {
             Some(Unreachable)
+        } else if Disaster::rolls_back(seed) {
+            enabled.extend((rng.random() && !lnds[0].is_cln()).then_some(Fault::WipeProxy));
+            None
         } else {
             journal
         };
@@ -159,6 +166,14 @@ impl Disaster {
             Fault::CrashLnd => lnd.end(how),
             Fault::RestartLnd => lnd.command(Command::Restart(RestartRequest::default())),
             Fault::ForceClose => return self.force_close(at),
+            // An old cluster that has never seen the fence cannot know that it was replaced.
+            Fault::WipeProxy if self.old.may_act() || self.rollback.is_some() => return,
+            Fault::WipeProxy => {
+                self.coverage.met(Condition::ProxyWiped);
+                self.faults.is_wiped = true;
+                self.faults.damaged.insert(self.lnds[0].node());
+                self.lnds[0].lose_receipts();
+            }
         }
         self.faults.disturbed_at = self.now;
         self.trace.event(self.now, column, format_args!("{fault:?} ({how:?})"));
@@ -192,6 +207,22 @@ impl Disaster {
                 self.start_replica(at);
             }
         }
+        self.recover_nodes(chance);
+    }
+
+    pub(super) fn end_proxies(&mut self) {
+        self.log(format_args!("all proxies crash"));
+        for lnd in &mut self.lnds {
+            self.faults.note_proxy_crash(lnd.node());
+            if lnd.is_cln() {
+                lnd.end(CrashKind::Killed);
+            } else {
+                lnd.end_proxy(CrashKind::Killed);
+            }
+        }
+    }
+
+    pub(super) fn recover_nodes(&mut self, chance: f64) {
         for lnd in &mut self.lnds {
             if (!lnd.is_up() || lnd.is_proxy_down()) && self.rng.random_bool(chance) {
                 self.trace.event(self.now, lnd.column(), format_args!("starts"));
@@ -218,7 +249,9 @@ impl Disaster {
         };
         let are_live = |state: &State| self.lnds.iter().all(|lnd| is_live(state, lnd));
         let are_up = self.hosts[..self.members].iter().all(|host| host.replica().is_some());
-        if !are_up || !self.leader().is_some_and(|leader| leader.read(are_live)) {
+        if !are_up
+            || !self.leader().is_some_and(|leader| leader.status.borrow().quorum && leader.read(are_live))
+        {
             self.faults.disturbed_at = self.now;
         } else if self.now.since(self.faults.disturbed_at) > CATCH_UP {
             self.faults.crashed.clear();
@@ -239,7 +272,8 @@ impl Disaster {
         self.stop_old_majority();
         let is_first = self.shop.history().restores == 0;
         let is_healthy = self.now.since(self.faults.disturbed_at) > CATCH_UP && self.faults.journal.is_none();
-        let has_copies = is_first && is_healthy && self.config.keep_logs >= super::LONG_LOG;
+        let has_copies =
+            is_first && is_healthy && !self.faults.is_wiped && self.config.keep_logs >= super::LONG_LOG;
         self.old.copied = self.entry_due_in_copies().filter(|_| has_copies);
         let how = self.crash_kind();
         self.log(format_args!("all replicas are lost ({how:?})"));
@@ -249,6 +283,7 @@ impl Disaster {
         if is_first && self.has_fences() && self.rng.random() {
             self.keep_old_majority();
         }
+        self.rollback = None;
         (self.members, self.faults.has_cursors, self.faults.disturbed_at) = (0, false, self.now);
         self.faults.damaged.append(&mut self.faults.crashed);
         let outage = random::time_in(&mut self.rng, &(0..=6_000));

@@ -37,9 +37,17 @@ pub(super) struct OldCluster {
     fenced: BTreeMap<NodePubkey, BTreeSet<CircuitKey>>,
 }
 
+impl OldCluster {
+    pub(super) fn may_act(&self) -> bool {
+        !self.hosts.is_empty() && !self.has_noticed
+    }
+}
+
 impl Disaster {
     pub(super) fn note_states(&mut self) {
-        for replica in self.hosts.iter().filter_map(ReplicaHost::replica) {
+        // A rolled-back cluster elects leaders before it is suspended.
+        let running = self.hosts.iter().filter_map(ReplicaHost::replica);
+        for replica in running.filter(|one| !one.replica.state().suspension().awaits_proxies()) {
             let (at, hash) =
                 replica.read(|state| ((state.generation(), state.applied().index), state.chain_hash()));
             self.old.states.entry(at).or_insert((hash, self.now));

@@ -156,6 +156,7 @@ impl Disaster {
         let clock = self.clients.clock().expect("the clients' host never crashes").clone();
         let recover = async move {
             let sources = JournalSources {
+                check_files: None,
                 links: &fronts.config.links,
                 security: &fronts.security,
                 net,

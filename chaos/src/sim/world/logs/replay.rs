@@ -33,7 +33,7 @@ impl LogChecker {
             for event in &applied.changes {
                 numbers.check_entry(&state, &archive, event).map_err(|error| wrong(&error))?;
             }
-            let command = command.as_ref().map(|envelope| &envelope.command);
+            let command = command.as_ref().map(|envelope| envelope.command.base());
             sets.check_entry(&state, command, &applied.changes, coverage)
                 .map_err(|why| format!("{}: {why}", describe(at)))?;
         }

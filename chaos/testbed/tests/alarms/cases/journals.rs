@@ -14,6 +14,7 @@ rows![
     a_lost_segment_of_the_receipts_raises_journal_gap,
     a_lost_segment_of_the_raft_log_raises_journal_needs_backup,
     a_restore_during_an_outage_raises_cluster_fenced,
+    a_volume_from_a_snapshot_raises_cluster_outdated,
 ];
 
 fn journal(world: &TestCluster) -> PathBuf {
@@ -123,5 +124,28 @@ fn a_restore_during_an_outage_raises_cluster_fenced() -> Case {
             let reset =
                 world.cluster.muxd(&["proxy", "--config", config.as_str(), "--reset-fence"]).await.unwrap();
             assert!(reset.done(), "{reset:?}");
+            world.cli(0, &["cluster", "resume", "--yes"]).await;
+        })
+}
+
+fn a_volume_from_a_snapshot_raises_cluster_outdated() -> Case {
+    Case::new("MuxClusterOutdated")
+        .standing(&["MuxJournalGap", "MuxJournalNeedsBackup", "MuxSendingNeedsReconciliation"])
+        .cause(async |world| {
+            world.cluster.copy_volumes().unwrap();
+            back_up_and_receive(world).await;
+            world.cluster.put_back_volumes(&[0]).await.unwrap();
+            world.cluster.start_replicas().unwrap();
+        })
+        .also(&["MuxNoStream", "MuxFrontNodeUnused", "MuxNoQuorum", "MuxReplicaMissing"])
+        .check(async |world| {
+            world.assert_status_has(&["this cluster's data is outdated", "muxd restore"]).await
+        })
+        .remedy(async |world| {
+            let backup = world.cluster.save_backup_without_quorum(0).await.unwrap();
+            world.cluster.kill_replicas().await.unwrap();
+            let restored = Box::pin(world.cluster.restore_from_file(&backup, &[])).await.unwrap();
+            assert!(restored.done(), "{restored:?}");
+            world.cluster.start_restored().unwrap();
         })
 }

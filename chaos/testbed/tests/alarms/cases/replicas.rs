@@ -38,6 +38,7 @@ rows![
     a_raft_certificate_with_a_week_left_raises_certificate_ends,
     expired_raft_certificates_raise_certificate_expired_also_after_a_restart,
     an_invalid_certificate_file_raises_reload_fails,
+    replaced_tls_keys_raise_recovery_file_outdated,
     a_missed_key_rotation_raises_credential_key_missing,
     a_replaced_archive_raises_data_lost,
     a_full_small_volume_raises_disk_reserve,

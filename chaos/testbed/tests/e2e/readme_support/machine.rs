@@ -105,7 +105,7 @@ impl DocCommandRunner {
             }
             (BlockContent::Console(commands), BlockLocation::EachHost) => {
                 let hosts = match self.running() {
-                    none if none.is_empty() => (1..=3).collect(),
+                    none if none.is_empty() => (1..=9).filter(|id| self.replica_dir(*id).exists()).collect(),
                     running => running,
                 };
                 for id in hosts {

@@ -43,7 +43,7 @@ impl TestCluster {
         self.cluster.replicas[0].client.add_invoice(request).await.unwrap()
     }
 
-    async fn wait_status(&self, text: &str, is_shown: bool) {
+    pub(super) async fn wait_status(&self, text: &str, is_shown: bool) {
         let fits = || async {
             let status = self.try_cli(0, &["status"]).await.out;
             (!status.is_empty() && status.contains(text) == is_shown).then_some(())
@@ -52,19 +52,19 @@ impl TestCluster {
     }
 
     /// Adds or rotates the application `shop`, and returns the path of its macaroon.
-    async fn shop_macaroon(&self, command: &str) -> PathBuf {
+    pub(super) async fn shop_macaroon(&self, command: &str) -> PathBuf {
         let dir = self.cluster.dir().join(command);
         std::fs::create_dir(&dir).unwrap();
         self.cli(0, &["app", command, "shop", "--dir", dir.to_str().unwrap()]).await;
         dir.join("shop.macaroon")
     }
 
-    async fn admits(&self, macaroon: &Path) -> bool {
+    pub(super) async fn admits(&self, macaroon: &Path) -> bool {
         self.cluster.replicas[0].client.with_macaroon(macaroon).unwrap().list_invoices().await.is_ok()
     }
 }
 
-async fn refuses_as_fenced(replica: &Replica) -> Option<()> {
+pub(super) async fn refuses_as_fenced(replica: &Replica) -> Option<()> {
     let request = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, ..Default::default() };
     replica.client.add_invoice(request).await.err()?.to_string().contains("fenced").then_some(())
 }
@@ -127,7 +127,10 @@ mod slow {
         assert!(world.cluster.restore_from_file(&backup, &[]).await.unwrap().done());
         world.cluster.replicas.iter_mut().for_each(|replica| replica.process.resume().unwrap());
         world.wait_status("MuxClusterFenced", true).await;
+        let refused = world.try_cli(0, &["cluster", "resume", "--yes"]).await;
+        assert!(refused.code == Some(1) && refused.err.contains("suspended again"), "{refused:?}");
         world.reset_fences().await;
+        world.cli(0, &["cluster", "resume", "--yes"]).await;
         world.wait_status("MuxClusterFenced", false).await;
         world.cluster.wait_ready(SOON).await.unwrap();
         world.collect(&world.stateless().await).await;

@@ -2,6 +2,7 @@
 //!
 //! Otherwise the loss of all replicas could undo a settlement that an application has already credited. A proxy has the
 //! decision once its copy of the Raft log does, or once the invoice is final, because a receipt travels with the settle.
+//! Until then, the invoice is shown as without the setting.
 
 use crate::handlers::context::Context;
 use futures::future::{BoxFuture, FutureExt as _};
@@ -9,7 +10,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::{LogIndex, PaymentHash};
 use muxd_common::task;
-use muxd_replica::link::{FenceView, JournalView, Links};
+use muxd_replica::link::{FenceView, FrontNodeView, JournalView, Links};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,6 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(in crate::handlers) struct CopyChecks {
     /// The highest `settle_index` that may be reported without a wait.
     released: AtomicU64,
+    failures: AtomicU64,
     turn: Mutex<()>,
 }
 
@@ -35,11 +37,14 @@ impl CopyChecks {
         settle_index <= self.released.load(Ordering::Acquire)
     }
 
-    /// Runs `check`, unless an earlier one covers `settle_index`. A check returns the last index that it covers.
+    /// Runs `check`, unless an earlier one covers `settle_index` or has failed meanwhile. A check returns the last index that
+    /// it covers, or 0 if it fails.
     async fn release(self: Arc<Self>, settle_index: u64, check: BoxFuture<'static, u64>) {
+        let failures = self.failures.load(Ordering::Acquire);
         let _turn = self.turn.lock().await;
-        if !self.is_released(settle_index) {
+        if !self.is_released(settle_index) && self.failures.load(Ordering::Acquire) == failures {
             let covered = check.await;
+            self.failures.fetch_add(u64::from(covered == 0), Ordering::AcqRel);
             self.released.fetch_max(covered, Ordering::AcqRel);
         }
     }
@@ -51,6 +56,15 @@ pub(super) fn settlement(invoice: &Invoice) -> Option<(u64, PaymentHash)> {
         .then_some((invoice.settle_index, invoice.hash))
 }
 
+/// Returns whether the invoice must not be shown as SETTLED yet, because no journal has confirmed its decision.
+pub(super) fn is_withheld(context: &Context, invoice: &Invoice) -> bool {
+    settlement(invoice).is_some_and(|(index, hash)| {
+        !context.copy_checks.is_released(index)
+            && context.running_links.get().is_some()
+            && context.read_cluster(|state| state.invoice(&hash).and_then(settlement)).is_some()
+    })
+}
+
 /// Waits a bounded time until a journal has these results of [`settlement`].
 pub(super) async fn until_journaled(context: &Context, mut settlements: Vec<(u64, PaymentHash)>) {
     settlements.retain(|(index, _)| !context.copy_checks.is_released(*index));
@@ -60,10 +74,16 @@ pub(super) async fn until_journaled(context: &Context, mut settlements: Vec<(u64
     let check = async move {
         let (entry, covered) =
             consensus.state().read(|state| (state.applied().index, state.last_indexes().1));
-        if timeout(CHECK_MAX, until_copied(&links, entry)).await.is_err() {
-            tracing::debug!(index = entry, "no proxy has confirmed its copy of a settle decision in time");
+        // Proxies before version 0.9.0 can never confirm it, which is reported as a guarantee that does not hold.
+        let cannot_confirm =
+            |view: &FrontNodeView| view.client.is_some() && matches!(view.fence, FenceView::Absent);
+        if timeout(CHECK_MAX, until_copied(&links, entry)).await.is_ok()
+            || links.views().iter().all(cannot_confirm)
+        {
+            return covered;
         }
-        covered
+        tracing::debug!(index = entry, "no proxy has confirmed its copy of a settle decision in time");
+        0
     };
     // The check outlives this caller, because others wait for it too.
     let released = task::spawn(Arc::clone(&context.copy_checks).release(highest, check.boxed()));
@@ -120,6 +140,13 @@ mod tests {
         };
         Arc::clone(checks).release(settle_index, check.boxed()).await;
         start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_check_releases_nothing_and_ends_the_wait_of_all_its_callers() {
+        let checks = Arc::<CopyChecks>::default();
+        let burst = futures::future::join_all((1..=20).map(|index| wait_for(&checks, index, 0))).await;
+        assert!(burst.iter().all(|waited| *waited == CHECK_MAX) && !checks.is_released(1), "{burst:?}");
     }
 
     #[tokio::test(start_paused = true)]

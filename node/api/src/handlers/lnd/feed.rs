@@ -208,7 +208,7 @@ impl InvoiceEventFeed {
         let recent = context.feed.recent(kind).read().between(after, until);
         match recent {
             Some(recent) => Ok(recent),
-            None => load(context, kind, (after, until), PAGE).await,
+            None => Ok(convert(context, kind, find_reportable(context, kind, (after, until)).await?).await),
         }
     }
 
@@ -219,7 +219,7 @@ impl InvoiceEventFeed {
         kind: IndexKind,
         range: (u64, u64),
     ) -> Result<Vec<IndexedInvoice>, ApiError> {
-        let found = find(context, kind, range, PAGE).await?;
+        let found = find_reportable(context, kind, range).await?;
         let is_sent = |state: InvoiceState| state == InvoiceState::Open || state.is_decided();
         let shown =
             |one: &InvoiceWithParts| kind.show(context, one).filter(|_| is_sent(one.found.invoice.state));
@@ -266,7 +266,13 @@ impl InvoiceEventFeed {
                 feed.recent(kind).write().forget(now);
                 continue;
             }
-            let more = load(context, kind, (before, now), RECENT_MAX).await?;
+            let found = find(context, kind, (before, now), RECENT_MAX).await?;
+            // Only the subscribers of the settle index wait for a journal, each with its own reads.
+            if kind == IndexKind::Settled && found.iter().any(|one| one.is_withheld) {
+                feed.recent(kind).write().forget(now);
+                continue;
+            }
+            let more = convert(context, kind, found).await;
             feed.recent(kind).write().extend(more);
         }
         feed.reached.send_if_modified(|reached| std::mem::replace(reached, now) != now);
@@ -338,18 +344,29 @@ fn has_unpublished_settlement(context: &Context) -> bool {
     context.read(|state| state.invoices_settled(first..=u64::MAX).next().is_some())
 }
 
-async fn load(
-    context: &Arc<Context>,
-    kind: IndexKind,
-    range: (u64, u64),
-    limit: usize,
-) -> Result<Vec<IndexedInvoice>, ApiError> {
+async fn convert(context: &Context, kind: IndexKind, found: Vec<InvoiceWithParts>) -> Vec<IndexedInvoice> {
     let mut invoices = Vec::new();
-    for one in find(context, kind, range, limit).await? {
+    for one in found {
         view::yield_if_signed(&one).await;
         invoices.push(kind.numbered(context, &one.found, kind.show(context, &one)));
     }
-    Ok(invoices)
+    invoices
+}
+
+/// Reads a page. One of the settle index waits until its invoices may be shown as SETTLED, because a subscriber never goes back.
+async fn find_reportable(
+    context: &Arc<Context>,
+    kind: IndexKind,
+    range: (u64, u64),
+) -> Result<Vec<InvoiceWithParts>, ApiError> {
+    loop {
+        let mut found = find(context, kind, range, PAGE).await?;
+        let first_withheld = found.iter().position(|one| kind == IndexKind::Settled && one.is_withheld);
+        if first_withheld != Some(0) {
+            found.truncate(first_withheld.unwrap_or(PAGE));
+            return Ok(found);
+        }
+    }
 }
 
 /// Reads a range of invoices from the state and the archive.

@@ -15,7 +15,7 @@ use serde_json::json;
 
 /// Lists the HTLCs of the invoice's set, and those that were failed back.
 pub(super) fn htlcs(context: &Context, shown: &InvoiceWithParts, is_settled: bool) -> Vec<InvoiceHtlc> {
-    let InvoiceWithParts { found, parts } = shown;
+    let InvoiceWithParts { found, parts, .. } = shown;
     let resolved_ms = found.invoice.finalized_at_ms.max(found.invoice.decided_at_ms);
     let of_set = |(set, htlc): (&HtlcSet, &Htlc)| {
         let state = match htlc_state(htlc) {

@@ -76,7 +76,11 @@ async fn deliver_settled(
     subscriber: &InvoiceSender,
 ) -> Result<(), StreamEnd> {
     subscriber.wait(resolution::until_indexed(context, hash)).await?;
-    let invoice = view::find(context, hash).await?.map(|one| view::invoice(context, &one));
+    let mut found = view::find(context, hash).await?;
+    while found.as_ref().is_some_and(|one| one.is_withheld) {
+        found = subscriber.wait(view::find(context, hash)).await??;
+    }
+    let invoice = found.map(|one| view::invoice(context, &one));
     match invoice.filter(|invoice| invoice.state() == LndState::Settled) {
         Some(invoice) => subscriber.send(Arc::new(invoice)).await,
         // A PARTIAL invoice stays ACCEPTED, and LND does not end the stream in that state.

@@ -39,6 +39,8 @@ const EXPIRY_STEP_S: i64 = 86_400;
 pub(super) struct InvoiceWithParts {
     pub(super) found: FoundInvoice,
     pub(super) parts: Vec<Part>,
+    /// Whether the invoice is shown as without `lnd_settled_at_decision`: see [`early::is_withheld`].
+    pub(super) is_withheld: bool,
 }
 
 /// Finds an invoice and its parts.
@@ -57,11 +59,13 @@ pub(super) async fn with_parts(
     let in_memory = |found: FoundInvoice| InvoiceWithParts {
         parts: context.read_cluster(|state| state.parts_of(&found.invoice.hash).to_vec()),
         found,
+        is_withheld: false,
     };
     let mut all: Vec<_> = all.into_iter().map(in_memory).collect();
     let settlements: Vec<_> = all.iter().filter_map(|one| early::settlement(&one.found.invoice)).collect();
     if !settlements.is_empty() {
         Box::pin(early::until_journaled(context, settlements)).await;
+        all.iter_mut().for_each(|one| one.is_withheld = early::is_withheld(context, &one.found.invoice));
     }
     let lacks_parts = |one: &InvoiceWithParts| one.parts.is_empty() && one.found.invoice.attempt > 0;
     if !all.iter().any(lacks_parts) {
@@ -134,7 +138,7 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
     let (found, invoice) = (&one.found, &one.found.invoice);
     let addresses = context.addresses.current();
     let (address, description) = addresses.read(invoice);
-    let settled_at_ms = settled_at_ms(context, invoice);
+    let settled_at_ms = settled_at_ms(context, invoice).filter(|_| !one.is_withheld);
     let state = if settled_at_ms.is_some() { LndState::Settled } else { shown(invoice.state) };
     let payment_request = match invoice.terms.kind {
         InvoiceKind::Stateless => stateless::payment_request(context, invoice, address),

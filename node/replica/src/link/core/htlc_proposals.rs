@@ -108,7 +108,7 @@ impl LinkCore {
             match reply {
                 HtlcReply::Held | HtlcReply::Decided(_) => entry.stage = HtlcStage::Held,
                 HtlcReply::Stale => {
-                    // After a restore, the state machine can defer an HTLC for as long as another one is in doubt.
+                    // After a restore, the state machine can defer an HTLC for as long as another one is undetermined.
                     let pause_ms =
                         (now.saturating_sub(entry.since) / 20).clamp(super::RETRY_MS, LOOK_AGAIN_MS);
                     entry.retry_at = now.saturating_add(pause_ms);

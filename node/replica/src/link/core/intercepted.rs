@@ -204,7 +204,7 @@ impl LinkCore {
     }
 
     fn advance_unknown(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
-        let (key, in_doubt) = (self.key(htlc), self.is_unverified(htlc));
+        let (key, undetermined) = (self.key(htlc), self.is_unverified(htlc));
         let Some(stream) = &mut self.stream else { return };
         let up = stream.up.is_some_and(|up| state.applied().index >= up.index);
         let Some(entry) = stream.outstanding.get_mut(&htlc) else { return };
@@ -226,7 +226,7 @@ impl LinkCore {
                 entry.retry_at = now.saturating_add(LOOK_AGAIN_MS);
                 self.screen(htlc, state, now);
             }
-            HtlcStage::Rejected { failure, cause } if may_fail && (!in_doubt || is_late) => {
+            HtlcStage::Rejected { failure, cause } if may_fail && (!undetermined || is_late) => {
                 let action = ResponseAction::Reject { failure: failure.clone(), cause: *cause };
                 // A later discount can cover a missing fee. All other checks give a replay the same result.
                 if *cause != RejectCause::IncomingAmount || self.may_reject_underpaid(htlc, state, now) {
@@ -238,16 +238,16 @@ impl LinkCore {
                 self.answer(htlc, ResponseAction::Fail(reason), state, now);
             }
             HtlcStage::NoSpace => {
-                self.advance_without_space(htlc, may_fail && (!in_doubt || is_late), state, now)
+                self.advance_without_space(htlc, may_fail && (!undetermined || is_late), state, now)
             }
-            HtlcStage::Discounted | HtlcStage::DiscountUnknown if !in_doubt || is_late => {
+            HtlcStage::Discounted | HtlcStage::DiscountUnknown if !undetermined || is_late => {
                 self.advance_discounted(htlc, may_fail, state, now);
             }
             HtlcStage::Queued if may_fail && is_late => {
                 let hash = entry.hash;
                 if self.ensure_refused(htlc, state) {
                     tracing::warn!(
-                        circuit_key = %key, payment_hash = %hash, in_doubt,
+                        circuit_key = %key, payment_hash = %hash, undetermined,
                         "failing an HTLC back: could not propose it to the Raft log within 60 s"
                     );
                     self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);

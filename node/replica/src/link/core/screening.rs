@@ -119,10 +119,10 @@ impl LinkCore {
     fn answer_archived(&mut self, htlc: HtlcId, archived: &ArchivedInvoice, state: &State, now: MonotonicMs) {
         let key = self.key(htlc);
         let known = archived.htlcs.iter().find(|known| known.key == key);
-        let in_doubt = self.is_unverified(htlc);
+        let undetermined = self.is_unverified(htlc);
         let Some(stream) = &mut self.stream else { return };
         let Some(entry) = stream.outstanding.get_mut(&htlc) else { return };
-        if in_doubt {
+        if undetermined {
             // Check again later, when LND has confirmed whether the HTLC is pending.
             (entry.stage, entry.retry_at) = (HtlcStage::Held, now.saturating_add(LOOK_AGAIN_MS));
             return;

@@ -1,12 +1,13 @@
-//! The writer's position, which the journal stores. It also shows when a cluster has lost its data.
+//! The writer's position, which the journal stores.
 //!
 //! The format is the generation, a sequence number and a log time, each in 8 big-endian bytes, and then the journal key's
 //! fingerprint.
 
-use super::{JournalError, ReceiptSource};
 use bytes::Bytes;
-use mux_raft::machine::State;
+use mux_raft::archive::Archive;
+use mux_raft::consensus::StateCell;
 use mux_raft::machine::model::Event;
+use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::LogTimeMs;
 use muxd_lightning::keys::JournalKey;
 
@@ -46,32 +47,47 @@ impl Cursor {
         is_same.then_some(u64::from_be_bytes(*time_ms))
     }
 
-    /// Returns whether a cluster that was never restored can have written the cursor. `event` is its first remaining
-    /// event from [`Self::after`] on.
-    fn fits(self, event: Option<&Event>) -> bool {
-        let is_same = |event: &Event| event.sequence > self.after || event.time_ms <= self.time_ms;
-        self.generation == 0 && (self.after == 0 || event.is_some_and(is_same))
+    /// Returns whether this cursor of a copy of the Raft log is beyond the state's last entry.
+    pub(super) fn is_beyond_log(self, state: &State) -> bool {
+        self.generation == state.generation() && self.after > state.applied().index
+    }
+
+    /// Returns whether the state has the event of this cursor of a receipt journal, or is of another generation. Blocks.
+    pub(super) fn has_its_event(self, cell: &StateCell) -> Result<bool, ArchiveUnreadable> {
+        let (generation, last) = cell.read(|state| (state.generation(), state.event_sequence()));
+        Ok(self.generation != generation
+            || self.fits(last, cell.list_events(self.after.saturating_sub(1), 1)?.first()))
+    }
+
+    /// `event` is the first remaining event from [`Self::after`] on, and `last` is the last sequence number.
+    fn fits(self, last: u64, event: Option<&Event>) -> bool {
+        self.after <= last
+            && event.is_none_or(|event| event.sequence > self.after || event.time_ms <= self.time_ms)
     }
 }
 
-/// Returns whether the cursor is from a cluster with the same seed whose data this cluster lacks, because its replicas
-/// bootstrapped again with empty disks.
-pub(super) async fn is_of_lost_cluster(source: &ReceiptSource, cursor: &[u8]) -> Result<bool, JournalError> {
-    let is_restored = source.consensus.state().read(|state| state.restored().is_some());
-    let cursor = source.key.as_ref().and_then(|key| Cursor::decode(cursor, key));
-    let Some(cursor) = cursor.filter(|_| !is_restored) else { return Ok(false) };
-    let fits = move || {
-        source.look_up(move |cell| {
-            let is_restored = cell.read(|state| state.restored().is_some());
-            Ok(is_restored || cursor.fits(cell.list_events(cursor.after.saturating_sub(1), 1)?.first()))
-        })
-    };
-    if fits().await? {
-        return Ok(false);
-    }
-    // This replica may only be lagging.
-    source.consensus.read_barrier().await?;
-    Ok(!fits().await?)
+/// Returns the log time of a receipt journal's cursor, if it is older than the state, and the state lacks its event. Version 0.9.0
+/// refused such a node after a rollback, and left no other trace there. Blocks.
+#[doc(hidden)]
+pub fn lacked_event_ms(
+    (state, archive): (&State, &dyn Archive),
+    cursor: &[u8],
+    key: &JournalKey,
+) -> Result<Option<LogTimeMs>, ArchiveUnreadable> {
+    let is_earlier =
+        |cursor: &Cursor| cursor.generation == state.generation() && cursor.time_ms < state.time_ms();
+    let Some(cursor) = Cursor::decode(cursor, key).filter(is_earlier) else { return Ok(None) };
+    let before = cursor.after.saturating_sub(1);
+    let archived = archive.events_after(state.archive_tip(), before, 1)?;
+    let event = archived.first().or_else(|| state.events_after(before).next());
+    Ok((!cursor.fits(state.event_sequence(), event)).then_some(cursor.time_ms))
+}
+
+/// Returns the log time from which a journal with this cursor has its newest head, if a cluster with this seed wrote it.
+#[doc(hidden)]
+pub fn tail_ms(cursor: &[u8], key: &JournalKey) -> Option<LogTimeMs> {
+    // A receipt is read from the state before the cursor that follows it.
+    Cursor::decode(cursor, key).map(|cursor| cursor.time_ms.saturating_sub(1_000))
 }
 
 #[cfg(test)]
@@ -99,11 +115,9 @@ mod tests {
     fn a_cursor_does_not_match_a_cluster_that_lacks_its_event() {
         let (hash, state, kind) = (PaymentHash([1; 32]), InvoiceState::Open, EventKind::Added);
         let event = |sequence, time_ms| Event { sequence, time_ms, hash, state, kind: kind.clone() };
-        assert!(CURSOR.fits(Some(&event(5, 100))));
-        assert!(CURSOR.fits(Some(&event(9, 200))), "the event was pruned");
-        assert!(Cursor::default().fits(None));
-        assert!(!CURSOR.fits(None));
-        assert!(!CURSOR.fits(Some(&event(5, 101))), "the number was used again");
-        assert!(!Cursor { generation: 7, ..CURSOR }.fits(Some(&event(5, 100))));
+        assert!(CURSOR.fits(5, Some(&event(5, 100))));
+        assert!(CURSOR.fits(9, Some(&event(9, 200))) && CURSOR.fits(5, None), "the event was pruned");
+        assert!(!CURSOR.fits(4, None));
+        assert!(!CURSOR.fits(5, Some(&event(5, 101))), "the number was used again");
     }
 }

@@ -3,10 +3,10 @@
 use super::ReceiptSource;
 use mux_proto::mux::proxy::v1::fence_status::Verdict;
 use mux_proto::mux::proxy::v1::{CheckFenceRequest, FenceStatus};
-use mux_raft::consensus::Consensus;
 use mux_raft::machine::State;
+use mux_raft::suspension::MarkCause;
 use mux_raft::types::NodePubkey;
-use muxd_front_node::{Generation, GenerationSource, LndClient};
+use muxd_front_node::{Generation, GenerationSource, LndClient, LndError};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval for an endpoint without a fence, whose proxy may be upgraded without closing the connection.
 const ABSENT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a verdict that the proxy has not repeated keeps a restored cluster waiting.
+/// How long a refusal counts if the proxy has not repeated it.
 const WAITING_REMEMBERED: Duration = Duration::from_secs(60);
 
 /// What a replica last learned about a front node's fence.
@@ -57,9 +57,7 @@ impl FenceVerdicts {
     /// Returns the alias of a node with one of these verdicts.
     fn find(&self, verdicts: &[Verdict]) -> Option<String> {
         let mut all = self.0.lock();
-        all.retain(|_, (verdict, _, at)| {
-            matches!(verdict, Verdict::Current | Verdict::Superseded) || at.elapsed() < WAITING_REMEMBERED
-        });
+        all.retain(|_, (verdict, _, at)| *verdict == Verdict::Current || at.elapsed() < WAITING_REMEMBERED);
         all.values().find(|(verdict, ..)| verdicts.contains(verdict)).map(|(_, alias, _)| alias.clone())
     }
 
@@ -74,18 +72,16 @@ impl FenceVerdicts {
 
     /// A cluster that has a node may have accepted payments, so it goes on. Otherwise a quorum at one proxy stops it at all.
     fn may_take_over(&self) -> bool {
-        self.find(&[Verdict::Superseded]).is_none()
-            && (self.holds_a_node() || self.find(&[Verdict::Contested]).is_none())
+        self.holds_a_node() || self.find(&[Verdict::Contested]).is_none()
+    }
+
+    /// Returns the alias of a node whose proxy serves another cluster, or has not yet ruled that out.
+    pub(in crate::link) fn node_of_other_cluster(&self) -> Option<String> {
+        self.find(&[Verdict::Waiting, Verdict::Ready, Verdict::Contested, Verdict::Conflicting])
     }
 
     fn suspension(&self) -> Option<String> {
-        if let Some(alias) = self.find(&[Verdict::Superseded]) {
-            return Some(format!(
-                "this cluster is fenced: a restored cluster has taken over {alias}, so use that cluster"
-            ));
-        }
-        let waiting = [Verdict::Waiting, Verdict::Ready, Verdict::Contested, Verdict::Conflicting];
-        let alias = self.find(&waiting).filter(|_| !self.holds_a_node())?;
+        let alias = self.node_of_other_cluster().filter(|_| !self.holds_a_node())?;
         Some(format!("this restored cluster waits until no other cluster with a quorum uses {alias}"))
     }
 }
@@ -108,74 +104,87 @@ fn has_state(state: &State) -> bool {
     state.applied().index > 0
 }
 
-/// Asks the proxy once per second, takes the node over when it may, and publishes the verdict. Never returns.
+/// Asks the proxy once per second. Never returns.
 pub(in crate::link) async fn follow_fence(
     source: &ReceiptSource,
     client: &LndClient,
     alias: &str,
     view: &RwLock<FenceView>,
 ) {
-    let (consensus, verdicts) = (&*source.consensus, &source.verdicts);
-    let mut applied = consensus.state().watch();
-    while source.key.is_none() || !consensus.state().read(has_state) {
-        if applied.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
+    if source.key.is_none() {
+        return std::future::pending().await;
     }
     loop {
-        let log_time_ms =
-            if consensus.suspension().is_some() { 0 } else { consensus.state().read(State::time_ms) };
-        let request =
-            CheckFenceRequest { log_time_ms, take_over: verdicts.may_take_over(), ..Default::default() };
-        match client.check_fence(request).await {
-            Ok(Some(status)) => {
-                verdicts.record(source.node, client.endpoint(), alias, status.verdict());
-                *view.write() = FenceView::Present(Box::new(status));
-            }
-            Ok(None) => *view.write() = FenceView::Absent,
-            // The link reports a proxy that does not respond.
-            Err(_) => {}
-        }
-        suspend(consensus, verdicts.suspension());
+        // The link reports a proxy that does not respond.
+        let _ = ask_fence(source, client, alias, view).await;
         let is_absent = matches!(*view.read(), FenceView::Absent);
         sleep(if is_absent { ABSENT_INTERVAL } else { INTERVAL }).await;
     }
 }
 
-fn suspend(consensus: &dyn Consensus, reason: Option<String>) {
-    if consensus.suspension() != reason {
+/// Asks the proxy, takes the node over if the cluster may, and publishes the verdict. Waits until the replica has a state.
+pub(super) async fn ask_fence(
+    source: &ReceiptSource,
+    client: &LndClient,
+    alias: &str,
+    view: &RwLock<FenceView>,
+) -> Result<Option<FenceStatus>, LndError> {
+    let (consensus, verdicts, suspension) =
+        (&*source.consensus, &source.verdicts, source.consensus.state().suspension());
+    let mut applied = consensus.state().watch();
+    while !consensus.state().read(has_state) && applied.changed().await.is_ok() {}
+    let (time_ms, has_fenced) = consensus.state().read(|state| (state.time_ms(), state.has_fenced_a_proxy()));
+    let own = suspension.get();
+    let request = CheckFenceRequest {
+        log_time_ms: if consensus.suspension().is_some() { 0 } else { time_ms },
+        take_over: own.record.mark.is_none() && verdicts.may_take_over(),
+        has_fenced: own.has_fenced || has_fenced,
+        ..Default::default()
+    };
+    let answer = client.check_fence(request).await;
+    match &answer {
+        Ok(Some(status)) => {
+            if status.verdict() == Verdict::Superseded {
+                let reason = format!(
+                    "this cluster is fenced: a restored cluster has taken over {alias}, so use that cluster"
+                );
+                suspension.suspend(own.record.revision, MarkCause::Superseded, reason);
+            }
+            verdicts.record(source.node, client.endpoint(), alias, status.verdict());
+            *view.write() = FenceView::Present(Box::new(status.clone()));
+        }
+        Ok(None) => *view.write() = FenceView::Absent,
+        Err(_) => {}
+    }
+    let reason = verdicts.suspension();
+    if suspension.mark().is_none() && consensus.suspension() != reason {
         match &reason {
             Some(reason) => tracing::warn!("taking no work, because {reason}"),
             None => tracing::info!("the proxies serve this cluster"),
         }
         consensus.set_suspension(reason);
     }
+    answer
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Verdict::{Conflicting, Contested, Current, Superseded, Waiting};
+    use Verdict::{Conflicting, Contested, Current, Waiting};
 
     #[tokio::test]
-    async fn a_failover_of_lnd_neither_revives_a_fenced_cluster_nor_suspends_the_restored_one() {
-        let is_suspended = |heard: [(&str, Verdict); 2]| {
-            let verdicts = FenceVerdicts::default();
-            for (endpoint, verdict) in heard {
-                verdicts.record(NodePubkey([2; 33]), endpoint, "alice", verdict);
-            }
-            verdicts.suspension().is_some()
-        };
-        assert!(is_suspended([("leader", Superseded), ("standby", Current)]));
-        assert!(!is_suspended([("leader", Current), ("standby", Waiting)]));
-        assert!(!is_suspended([("leader", Superseded), ("leader", Current)]), "the fence was reset");
+    async fn a_failover_of_lnd_does_not_suspend_the_restored_cluster() {
+        let verdicts = FenceVerdicts::default();
+        for (endpoint, verdict) in [("leader", Current), ("standby", Waiting)] {
+            verdicts.record(NodePubkey([2; 33]), endpoint, "alice", verdict);
+        }
+        assert_eq!((verdicts.suspension(), verdicts.node_of_other_cluster()), (None, Some("alice".into())));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cluster_is_suspended_if_it_is_superseded_or_still_waits_for_its_first_front_node() {
+    async fn a_restored_cluster_is_suspended_while_it_waits_for_its_first_front_node() {
         for (given, is_suspended, may_take_over) in [
             (vec![], false, true),
-            (vec![Current, Superseded], true, false),
             (vec![Waiting], true, true),
             (vec![Waiting, Contested], true, false),
             (vec![Current, Contested, Conflicting], false, true),
@@ -190,7 +199,7 @@ mod tests {
                 "{given:?}"
             );
             sleep(WAITING_REMEMBERED).await;
-            assert_eq!(verdicts.suspension().is_some(), given.contains(&Superseded), "{given:?}");
+            assert_eq!(verdicts.suspension(), None, "{given:?}");
         }
     }
 }

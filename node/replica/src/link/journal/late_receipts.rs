@@ -1,17 +1,19 @@
 //! Reads the receipts of earlier generations into a running cluster.
 
 use super::gaps::{gap_cause, gap_matters, is_late_bootstrap};
+use super::heads::newest_heads;
 use super::proof::{KnownHtlcs, is_provable};
 use super::{JournalError, ReceiptSource};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, journal_gap::Kind};
+use mux_proto::mux::proxy::v1::{AppendLogRequest, JournalGap, JournalStatus, journal_gap::Kind};
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
-use mux_raft::backup::OVERLAP_MS;
+use mux_raft::backup::{ABANDONED_BRANCH, OVERLAP_MS};
 use mux_raft::consensus::StateCell;
+use mux_raft::machine::history::Head;
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::machine::receipt::{JournalRecord, Receipt, RecordOrigin};
 use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand, RestoreGap};
-use mux_raft::machine::{ArchiveUnreadable, Command, State};
+use mux_raft::machine::{ArchiveUnreadable, Command, State, level};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::LndClient;
@@ -92,7 +94,26 @@ impl<'a> LateReader<'a> {
         if !(gaps.is_empty() || gaps.iter().all(|gap| is_provable(gap)) && self.is_complete().await?) {
             self.causes.extend(gaps.into_iter().map(gap_cause));
         }
+        if self.is_of_abandoned_branch(&status).await? {
+            self.causes.insert(ABANDONED_BRANCH);
+        }
         self.finish().await
+    }
+
+    /// Returns whether the proxy has a head that is older than the restored state, and not in its history.
+    async fn is_of_abandoned_branch(&self, receipts: &JournalStatus) -> Result<bool, JournalError> {
+        let Some(key) = &self.source.key else { return Ok(false) };
+        // A proxy before version 0.9.0 has no copy of the Raft log.
+        let log = self.client.append_log(AppendLogRequest::default()).await.ok();
+        let heads = newest_heads(self.client, (key, &self.source.node), receipts, log.as_ref()).await?;
+        let is_earlier = |head: &&Head| {
+            head.origin.generation == self.parent.generation && head.origin.time_ms < self.parent.time_ms
+        };
+        Ok(self
+            .source
+            .consensus
+            .state()
+            .read(|state| heads.iter().filter(is_earlier).any(|head| !state.has_reached(head))))
     }
 
     /// Adds a gap if a payment that followed the restore's read of the journal may be missing.
@@ -131,6 +152,7 @@ impl<'a> LateReader<'a> {
         self.propose(RecoveryCommand::FinishJournal { node, gaps }).await
     }
 
+    /// Returns whether the node's own records show that no payment is missing. Records its unexplained HTLCs.
     async fn is_complete(&self) -> Result<bool, JournalError> {
         let (node, since_ms) = (self.source.node, self.parent.time_ms);
         let read = move |cell: &StateCell| {
@@ -142,7 +164,16 @@ impl<'a> LateReader<'a> {
         let mut known = self.source.look_up(read).await?;
         known.proposed.extend(self.held.keys());
         known.height = self.source.consensus.state().read(State::backup_height);
-        Ok(known.explain_node(self.client).await)
+        let may_note = self.source.consensus.state().read(State::feature_level) >= level::RESTORE_RECORDS;
+        let Some(unexplained) =
+            known.explain_node(self.client).await.filter(|all| may_note || all.is_empty())
+        else {
+            return Ok(false);
+        };
+        for htlcs in unexplained.chunks(PENDING_PER_ENTRY_MAX) {
+            self.propose(RecoveryCommand::NoteUnexplained { node, htlcs: htlcs.to_vec() }).await?;
+        }
+        Ok(true)
     }
 
     /// Reads the journal, and adds the receipts whose state is wanted.
@@ -197,7 +228,15 @@ impl<'a> LateReader<'a> {
                 }
                 return None;
             }
-            JournalRecord::Cluster(_) | JournalRecord::Calendar(..) => return None,
+            JournalRecord::Voided(origin) if origin.generation > self.parent.generation => {
+                if !self.source.consensus.state().read(State::has_voided_earlier_invoices) {
+                    self.causes.insert("an earlier restore has canceled the open invoices");
+                }
+                return None;
+            }
+            JournalRecord::Cluster(_) | JournalRecord::Calendar(..) | JournalRecord::Voided(_) => {
+                return None;
+            }
         };
         let Invoice { hash, state, .. } = receipt.invoice;
         if state.is_decided() || state == InvoiceState::Canceled {

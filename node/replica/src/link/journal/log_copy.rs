@@ -24,6 +24,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// Never returns.
 pub(in crate::link) async fn copy_log(source: &ReceiptSource, client: &LndClient, fence: &RwLock<FenceView>) {
     loop {
+        source.until_compared().await;
         let has_copy = matches!(&*fence.read(), FenceView::Present(status) if status.log.is_some());
         if let Some(key) = source.key.as_ref().filter(|_| has_copy && owns_link(source)) {
             // The proxy's status shows a copy that cannot be written, and the link reports a proxy that is unreachable.
@@ -94,9 +95,12 @@ impl LogWriter<'_> {
         consensus.read_barrier().await?;
         let (generation, applied, time_ms) =
             consensus.state().read(|state| (state.generation(), state.applied().index, state.time_ms()));
-        let stored =
-            log_position(&first, self.key).filter(|(own, last)| *own == generation && *last <= applied);
+        let stored = log_position(&first, self.key).filter(|(own, _)| *own == generation);
         let mut last = stored.map_or(0, |(_, last)| last);
+        if last > applied {
+            self.source.compare_again();
+            return Ok(());
+        }
         // The open gaps end once the copy has every entry that was committed after they were seen.
         let mut close =
             Some(CloseGaps { revision: first.gap_revision, time_ms: time_ms.max(1), is_caught_up: true });
@@ -114,6 +118,9 @@ impl LogWriter<'_> {
             let has_new_gap = close.is_none() && status.gaps.iter().any(|gap| gap.covered_after_ms == 0);
             if status.cursor != cursor || has_new_gap {
                 break;
+            }
+            if status.write_error.is_empty() && status.volatile_reason.is_empty() {
+                consensus.state().suspension().note_stored_head();
             }
             if !chunk.is_full() {
                 let _ = timeout(INTERVAL, awaited.changed()).await;

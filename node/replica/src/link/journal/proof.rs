@@ -2,14 +2,17 @@
 //!
 //! Replicas may have used another proxy in that time. But LND numbers the HTLCs of a channel consecutively, and stores
 //! the outcome of each. If the cluster knows every recent HTLC that is settled or pending, nothing is missing. Any other
-//! such HTLC, even a forward or a payment of LND's own invoice, leaves the gap.
+//! settled HTLC, even a forward or a payment of LND's own invoice, leaves the gap. Any other pending one is *unexplained*,
+//! which affects only its own payment hash.
 
+use super::restore_check::held_htlcs;
 use mux_proto::lnrpc::Channel;
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_raft::archive::{Archive, InvoiceOrder};
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::receipt::Receipt;
+use mux_raft::machine::recovery::PendingHtlc;
 use mux_raft::machine::{ArchiveTip, ArchiveUnreadable, State};
 use mux_raft::types::{BlockHeight, LogTimeMs, NodePubkey};
 use muxd_front_node::{LndClient, LndError, NodeKind};
@@ -86,25 +89,30 @@ impl KnownHtlcs {
         self.proposed.extend(receipt.offered.keys().filter_map(own));
     }
 
-    /// Returns whether the node has received nothing else. An error or a missing permission proves nothing.
-    pub async fn explain_node(&self, client: &LndClient) -> bool {
+    /// Returns the unexplained HTLCs, if the node has received nothing else. An error or a missing permission proves nothing.
+    pub async fn explain_node(&self, client: &LndClient) -> Option<Vec<PendingHtlc>> {
         // Core Lightning's proxy keeps these records itself.
-        client.kind() == NodeKind::Lnd && matches!(Box::pin(self.explain_channels(client)).await, Ok(true))
+        if client.kind() != NodeKind::Lnd {
+            return None;
+        }
+        Box::pin(self.explain_channels(client)).await.ok()?
     }
 
-    async fn explain_channels(&self, client: &LndClient) -> Result<bool, LndError> {
+    async fn explain_channels(&self, client: &LndClient) -> Result<Option<Vec<PendingHtlc>>, LndError> {
         let (channels, mut lookups) = (client.list_channels_patiently().await?, 0);
         if client.has_closing_channel().await?
             || client.closed_channels().await?.iter().any(|one| one.close_height >= self.height)
         {
-            return Ok(false);
+            return Ok(None);
         }
         for channel in &channels {
             if !self.explain_channel(client, channel, &mut lookups).await? {
-                return Ok(false);
+                return Ok(None);
             }
         }
-        Ok(true)
+        let is_known = |id| self.recorded.contains(&id) || self.proposed.contains(&id);
+        let held = channels.iter().flat_map(held_htlcs);
+        Ok(Some(held.filter(|htlc| !is_known((htlc.chan_id, htlc.htlc_id))).collect()))
     }
 
     async fn explain_channel(
@@ -115,10 +123,6 @@ impl KnownHtlcs {
     ) -> Result<bool, LndError> {
         let (chan_id, incoming) =
             (channel.chan_id, channel.pending_htlcs.iter().filter(|htlc| htlc.incoming));
-        let is_known = |id| self.recorded.contains(&(chan_id, id)) || self.proposed.contains(&(chan_id, id));
-        if incoming.clone().any(|htlc| htlc.forwarding_channel == 0 && !is_known(htlc.htlc_index)) {
-            return Ok(false);
-        }
         let pending: BTreeSet<_> = incoming.map(|htlc| htlc.htlc_index).collect();
         let anchor = self.anchors.get(&chan_id).copied();
         let (mut id, mut last_used) = (anchor.map_or(0, |anchor| anchor + 1), anchor);

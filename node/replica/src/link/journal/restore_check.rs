@@ -79,7 +79,7 @@ pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<
     Ok(())
 }
 
-fn held_htlcs(channel: &Channel) -> impl Iterator<Item = PendingHtlc> {
+pub(super) fn held_htlcs(channel: &Channel) -> impl Iterator<Item = PendingHtlc> {
     let held = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming && htlc.forwarding_channel == 0);
     held.filter_map(|htlc| {
         let hash = PaymentHash::try_from(&*htlc.hash_lock).ok()?;

@@ -8,14 +8,14 @@ use super::cursor::Cursor;
 use super::fence::FenceView;
 use super::gaps::BEFORE_FIRST_EVENT_MS;
 use super::late_receipts::LateReader;
-use super::{JournalError, JournalView, LOST_CLUSTER_REMEDY, ReceiptSource, restore_check, take_batch};
+use super::{JournalError, JournalView, ReceiptSource, restore_check, take_batch};
 use bytes::Bytes;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJournalRequest};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::model::{Event, EventKind, Invoice, InvoiceKind, InvoiceState};
 use mux_raft::machine::receipt::{ClusterRecord, JournalRecord, Receipt};
-use mux_raft::machine::{ArchiveUnreadable, State};
+use mux_raft::machine::{ArchiveUnreadable, State, level};
 use mux_raft::types::{NodePubkey, PaymentHash, SessionId};
 use muxd_front_node::{LndClient, LoggedErrors};
 use parking_lot::RwLock;
@@ -47,6 +47,7 @@ pub(in crate::link) async fn keep_journal(
     let (mut logged_errors, mut due) = (LoggedErrors::default(), Instant::now());
     let mut tried_session = None;
     loop {
+        source.until_compared().await;
         let session = own_session(source);
         let (awaits_check, awaits_journal) = source
             .consensus
@@ -54,10 +55,8 @@ pub(in crate::link) async fn keep_journal(
             .read(|state| (state.awaits_check(&source.node), state.awaits_journal(&source.node)));
         let needs_check =
             awaits_check || awaits_journal || !restore_check::due_withdrawals(source, client).is_empty();
-        // An earlier cluster can write until the fence has stopped it.
-        let is_undecided = needs_check && source.key.is_some() && matches!(*fence.read(), FenceView::Unknown);
         let is_due = Instant::now() >= due || awaits_check || session != tried_session;
-        if is_due && !is_undecided && !fence.read().refuses() {
+        if is_due && !fence.read().refuses() {
             tried_session = session;
             let round = async {
                 if needs_check {
@@ -70,6 +69,7 @@ pub(in crate::link) async fn keep_journal(
                     cursor: Cursor::default(),
                     cluster: None,
                     offset_ms: 0,
+                    has_noted_voiding: false,
                 };
                 writer.run().await
             };
@@ -77,12 +77,6 @@ pub(in crate::link) async fn keep_journal(
                 Ok(()) => logged_errors.forget(),
                 // The loss of the quorum has its own alarm.
                 Err(JournalError::Consensus(_)) => {}
-                Err(error @ JournalError::ClusterLost) => {
-                    if logged_errors.is_news(&error.to_string()) {
-                        tracing::error!(front_node = alias, "CRITICAL: {error}. {LOST_CLUSTER_REMEDY}");
-                    }
-                    publish(JournalView::OfLostCluster);
-                }
                 Err(error) => {
                     if logged_errors.is_news(&error.to_string()) {
                         tracing::warn!(front_node = alias, %error, "cannot use the proxy's receipt journal; retrying");
@@ -113,6 +107,7 @@ struct Writer<'a> {
     cluster: Option<ClusterRecord>,
     /// The error of log time in the calendar that was last written. Each correction increases it.
     offset_ms: u64,
+    has_noted_voiding: bool,
 }
 
 impl Writer<'_> {
@@ -121,11 +116,6 @@ impl Writer<'_> {
     async fn run(&mut self) -> Result<(), JournalError> {
         let status = self.client.update_journal(UpdateJournalRequest::default()).await?;
         let session = own_session(self.source).filter(|_| self.source.key.is_some());
-        if let Some(status) =
-            status.as_ref().filter(|_| session.is_some() || !self.source.is_journal_checked())
-        {
-            self.source.check_cursor(&status.cursor).await?;
-        }
         self.publish(status.as_ref());
         let Some(first) = status.filter(|status| session.is_some() && status.write_error.is_empty()) else {
             return Ok(());
@@ -171,10 +161,13 @@ impl Writer<'_> {
             let start = state.first_event_in_memory().saturating_sub(1).max(state.generation());
             let time_ms = if state.event_sequence() == 0 { BEFORE_FIRST_EVENT_MS } else { state.time_ms() };
             let stored = source.key.as_ref().and_then(|key| Cursor::decode(&first.cursor, key));
-            let resumed = stored
-                .filter(|one| one.generation == state.generation() && one.after <= state.event_sequence());
+            let resumed = stored.filter(|one| one.generation == state.generation());
             (resumed, Cursor::at(start, state), state.event_sequence(), time_ms, receipts)
         });
+        if resumed.is_some_and(|cursor| cursor.after > last) {
+            source.compare_again();
+            return Ok(None);
+        }
         self.cursor = resumed.unwrap_or(start);
         let (mut is_caught_up, mut status) = (resumed.is_some(), first.clone());
         let mut records: Vec<_> = in_flight.into_iter().filter_map(|receipt| source.seal(receipt)).collect();
@@ -216,6 +209,13 @@ impl Writer<'_> {
             self.offset_ms = calendar.offset_ms();
             batch.records.extend(source.seal_record(&JournalRecord::Calendar(origin, calendar)));
         }
+        let voided = source.consensus.state().read(|state| {
+            let is_due =
+                state.has_voided_earlier_invoices() && state.feature_level() >= level::RESTORE_RECORDS;
+            (is_due && !self.has_noted_voiding).then(|| JournalRecord::Voided(state.origin()))
+        });
+        self.has_noted_voiding |= voided.is_some();
+        batch.records.extend(voided.and_then(|record| source.seal_record(&record)));
         Ok(batch)
     }
 

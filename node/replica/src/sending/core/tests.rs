@@ -35,16 +35,16 @@ fn paid(preimage: Preimage) -> RecordStatus {
 }
 
 fn fates() -> [RequestDelivery; 3] {
-    [RequestDelivery::Pending, RequestDelivery::Refused("no".into()), RequestDelivery::Fenced]
+    [RequestDelivery::Pending, RequestDelivery::Refused("no".into()), RequestDelivery::CutOff]
 }
 
 #[test]
-fn a_missing_or_older_record_fails_an_attempt_only_after_a_refusal_or_the_fence() {
+fn a_missing_or_older_record_fails_an_attempt_only_after_a_refusal_or_the_cutoff() {
     for record in [None, Some((Some(EARLIER), no_route())), Some((None, no_route()))] {
-        let [pending, refused, fenced] = fates().map(|fate| verdict(false, &fate, record.clone()));
-        assert_eq!(pending, Verdict::NeedsFence);
+        let [pending, refused, cut_off] = fates().map(|fate| verdict(false, &fate, record.clone()));
+        assert_eq!(pending, Verdict::NeedsCutoff);
         assert_eq!(reason(refused), Some(FailureReason::Refused));
-        assert_eq!(reason(fenced), Some(FailureReason::Fenced));
+        assert_eq!(reason(cut_off), Some(FailureReason::Fenced));
         for fate in fates() {
             assert!(
                 matches!(verdict(true, &fate, record.clone()), Verdict::Unclear(_)),
@@ -55,7 +55,7 @@ fn a_missing_or_older_record_fails_an_attempt_only_after_a_refusal_or_the_fence(
 }
 
 #[test]
-fn a_failed_record_with_the_attempts_own_tag_fails_the_attempt_without_a_fence() {
+fn a_failed_record_with_the_attempts_own_tag_fails_the_attempt_without_a_cutoff() {
     let failed = verdict(true, &RequestDelivery::Pending, Some((Some(OWN), no_route())));
     assert_eq!(reason(failed), Some(FailureReason::NoRoute));
 }
@@ -84,13 +84,13 @@ fn a_success_needs_the_preimage_and_is_foreign_without_a_tag() {
 }
 
 #[test]
-fn the_fence_follows_the_latest_deadline_that_lnd_can_compute() {
+fn the_cutoff_follows_the_latest_deadline_that_lnd_can_compute() {
     for left_ms in [0, 1, 30_000, 60_001, u64::MAX] {
         let request = plan(NodePubkey([2; 33]), OWN, 1_000_000, left_ms);
         let deadline_ms = u64::try_from(deadline(&request).as_millis()).unwrap();
         assert_eq!(request.fence_ms, request.expires_at_ms + deadline_ms + MARGIN_MS);
         assert!(request.timeout_s >= 1, "LND reads 0 as 60");
-        assert!(request.fence_ms <= 1_000_000 + FENCE_MS_MAX);
+        assert!(request.fence_ms <= 1_000_000 + CUTOFF_MS_MAX);
     }
 }
 

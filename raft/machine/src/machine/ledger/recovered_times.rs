@@ -27,10 +27,10 @@ impl State {
         self.ledger.sent_at_ms.get(hash).copied()
     }
 
-    /// Dates the payments with a part in doubt. `latest_ms` is the time of the last record that the restore has read. A
+    /// Dates the payments with an undetermined part. `latest_ms` is the time of the last record that the restore has read. A
     /// complete journal would have the final receipt of a payment that had ended well before that.
     #[doc(hidden)]
-    pub fn date_invoices_in_doubt(&mut self, latest_ms: LogTimeMs) {
+    pub fn date_undetermined_invoices(&mut self, latest_ms: LogTimeMs) {
         let Some(restored) = self.restored().filter(|_| self.feature_level() >= level::LEDGER) else {
             return;
         };

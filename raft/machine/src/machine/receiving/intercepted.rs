@@ -91,7 +91,7 @@ impl ReceivingHandler<'_> {
         });
         if let Some(hash) = undecided.flatten()
             && on_chain
-            && !self.sets().is_set_in_doubt(&hash)
+            && !self.sets().is_set_undetermined(&hash)
         {
             self.fail_on_chain_part(key);
         }
@@ -150,14 +150,14 @@ impl ReceivingHandler<'_> {
     fn check_new(&mut self, key: CircuitKey, proposed: &ProposedHtlc) -> Result<(), JoinRefusal> {
         let admission = self.admission(&key, proposed);
         let is_pending_hold = matches!(admission, Admission::PendingHold(_));
-        // Skip the expiry checks if the set is in doubt after a restore: the original cluster may have settled it.
-        let in_doubt = is_pending_hold || self.sets().is_set_in_doubt(&proposed.hash);
+        // Skip the expiry checks if the set is undetermined after a restore: the original cluster may have settled it.
+        let undetermined = is_pending_hold || self.sets().is_set_undetermined(&proposed.hash);
         match admission {
             Admission::Wait => return Err(JoinRefusal::NotYet),
             Admission::PendingHold(backup_height) => self.revive_hold((&key, proposed), backup_height)?,
             _ if is_on_chain(proposed) => return Err(JoinRefusal::Details(DetailsCause::OnChain)),
             Admission::Refused(cause) => return Err(JoinRefusal::Details(cause)),
-            Admission::Regular if in_doubt => {}
+            Admission::Regular if undetermined => {}
             Admission::Regular => self.check_expiry(&key, proposed)?,
         }
         if self.known_invoice(&proposed.hash).is_none() {
@@ -170,7 +170,7 @@ impl ReceivingHandler<'_> {
             self.accept_deferred_set(proposed.hash, proposed.total_msat);
         }
         let invoice = self.known_invoice(&proposed.hash).ok_or_else(unknown)?;
-        if !in_doubt || invoice.state != InvoiceState::Open {
+        if !undetermined || invoice.state != InvoiceState::Open {
             self.check_state(invoice)?;
         }
         let most_msat = check_total(invoice, proposed)?;
@@ -181,7 +181,7 @@ impl ReceivingHandler<'_> {
             None
         };
         if invoice.needs_preimage()
-            && !in_doubt
+            && !undetermined
             && !is_channel_verified(self.channels, &key.node, key.chan_id)
         {
             return Err(JoinRefusal::Temporary(TemporaryCause::GateClosed));
@@ -189,7 +189,7 @@ impl ReceivingHandler<'_> {
         let completes = plan.as_ref().is_some_and(|plan| plan.completes);
         let held = self.index.held.get(&(key.node, key.chan_id)).copied().unwrap_or(0);
         if held >= self.core.settings.held_per_channel_max
-            || (!in_doubt && self.exceeds_own_slots(&key, invoice, completes))
+            || (!undetermined && self.exceeds_own_slots(&key, invoice, completes))
         {
             return Err(JoinRefusal::Temporary(TemporaryCause::ChannelFull));
         }

@@ -111,14 +111,14 @@ impl ReceivingHandler<'_> {
     }
 
     /// Returns whether the selected set must not be accepted yet, because it has a part that does not count. A hold
-    /// invoice also waits for parts that are in doubt: the original cluster may have failed them, and accepting it is a
+    /// invoice also waits for parts that are undetermined: the original cluster may have failed them, and accepting it is a
     /// commitment.
     pub(super) fn must_wait(&self, hash: &PaymentHash) -> bool {
         let Some((invoice, set)) = self.core.invoice(hash).zip(self.sets().sets_of(hash).next()) else {
             return false;
         };
         set.parts.iter().any(|key| !self.counts_in(hash, set, key))
-            || (invoice.needs_preimage() && self.sets().is_set_in_doubt(hash))
+            || (invoice.needs_preimage() && self.sets().is_set_undetermined(hash))
     }
 
     /// Accepts the complete sets that waited for a channel, or for the reconciliation after a restore.

@@ -1,4 +1,4 @@
-//! The rules for HTLCs that are in doubt after a restore, which [`crate::machine::restoring`] describes.
+//! The rules for HTLCs that are undetermined after a restore, which [`crate::machine::restoring`] describes.
 
 use super::sets::SetFailure;
 use super::{ReceivingHandler, SetView};
@@ -12,17 +12,17 @@ use crate::machine::restoring::{BackupDifference, DifferenceKind, RestoreStatus}
 use crate::types::{CircuitKey, LogTimeMs, Msat, PaymentHash};
 
 impl SetView<'_> {
-    /// Returns whether an HTLC of one of this invoice's sets is in doubt, in which case no set must be failed.
-    pub(super) fn is_set_in_doubt(&self, hash: &PaymentHash) -> bool {
+    /// Returns whether an HTLC of one of this invoice's sets is undetermined, in which case no set must be failed.
+    pub(super) fn is_set_undetermined(&self, hash: &PaymentHash) -> bool {
         let Some(restored) = &self.extended.restored else { return false };
         !restored.in_doubt.is_empty()
             && self.sets_of(hash).any(|set| !set.parts.is_disjoint(&restored.in_doubt))
     }
 
-    /// Returns whether this invoice's set must wait until LND has reported the outcome of HTLCs in doubt.
+    /// Returns whether this invoice's set must wait until LND has reported the outcome of undetermined HTLCs.
     pub(in crate::machine) fn awaits_ends(&self, hash: &PaymentHash) -> bool {
         if self.extended.feature_level() >= level::DOUBT_OF_SETS {
-            self.is_set_in_doubt(hash)
+            self.is_set_undetermined(hash)
         } else {
             self.extended.is_reconciling()
         }
@@ -39,19 +39,19 @@ impl SetView<'_> {
 }
 
 impl ReceivingHandler<'_> {
-    /// Compares LND's outcome for an HTLC in doubt with the backup, before the outcome is applied. Records the settle
+    /// Compares LND's outcome for an undetermined HTLC with the backup, before the outcome is applied. Records the settle
     /// decision if the outcome implies one.
     pub(super) fn compare_with_backup(&mut self, key: CircuitKey, outcome: FinalOutcome) {
         let Some(restored) = &self.extended.restored else { return };
         // LND's report is compared with the backup even if it arrives after an operator stopped waiting for it.
-        let was_in_doubt = restored.in_doubt.contains(&key) || restored.given_up.contains(&key);
+        let was_undetermined = restored.in_doubt.contains(&key) || restored.given_up.contains(&key);
         let Some(htlc) = self.core.htlcs.get(&key) else { return };
         let hash = htlc.hash;
         let replayed_since = outcome == FinalOutcome::Settled
             && self.extended.feature_level() >= level::DOUBT_OF_SETS
             && htlc.verdict.is_none()
             && self.began_before(&hash, restored.time_ms);
-        if !was_in_doubt && !replayed_since {
+        if !was_undetermined && !replayed_since {
             return;
         }
         let kind = match (htlc.verdict, outcome) {
@@ -153,19 +153,19 @@ impl ReceivingHandler<'_> {
     }
 
     /// Returns whether an invoice that looks paid may still lack a part, from feature level 9 on. The original cluster
-    /// may have failed an HTLC that is in doubt as junk, and settled a later one in its place.
+    /// may have failed an HTLC that is undetermined as junk, and settled a later one in its place.
     pub(super) fn may_need_another_part(&self, hash: &PaymentHash) -> bool {
         let is_proved =
             self.extended.restored.as_ref().is_some_and(|restored| restored.proved.contains(hash));
         let is_undecided = self.core.invoice(hash).is_some_and(|invoice| !invoice.state.is_decided());
         self.extended.feature_level() >= level::JAMMING
             && (is_proved || is_undecided)
-            && self.sets().is_set_in_doubt(hash)
+            && self.sets().is_set_undetermined(hash)
     }
 
     /// Returns whether the set's timers are suspended because it may lack HTLCs that arrived after the backup. The
     /// original cluster may have settled the set and notified the application. Below feature level 4, timers are only
-    /// suspended while an HTLC is in doubt.
+    /// suspended while an HTLC is undetermined.
     fn awaits_parts(&self, hash: &PaymentHash) -> bool {
         self.extended.feature_level() >= level::DOUBT_OF_SETS
             && self.awaits_replays()
@@ -183,7 +183,7 @@ impl ReceivingHandler<'_> {
         })
     }
 
-    /// Resumes all undecided sets once no HTLC is in doubt or an operator has stopped the wait.
+    /// Resumes all undecided sets once no HTLC is undetermined or an operator has stopped the wait.
     fn end_reconciliation(&mut self) {
         let undecided: Vec<_> = self.index.sets.iter().copied().collect();
         self.go_on_with(undecided);
@@ -220,16 +220,16 @@ impl ReceivingHandler<'_> {
         }
     }
 
-    /// Updates which HTLCs are still in doubt at the end of an entry, and resumes the sets that no longer have to wait.
+    /// Updates which HTLCs are still undetermined at the end of an entry, and resumes the sets that no longer have to wait.
     pub(in crate::machine) fn settle_doubts(&mut self) {
         let Some(mut restored) = self.extended.restored.take() else { return };
         if restored.closed {
             self.extended.restored = Some(restored);
             return;
         }
-        let doubts = restored.in_doubt.len();
-        restored.in_doubt.retain(|key| self.is_in_doubt(key));
-        let fewer = restored.in_doubt.len() < doubts;
+        let before = restored.in_doubt.len();
+        restored.in_doubt.retain(|key| self.is_undetermined(key));
+        let fewer = restored.in_doubt.len() < before;
         let silent = restored.unheard.len();
         restored
             .unheard
@@ -249,15 +249,15 @@ impl ReceivingHandler<'_> {
         self.accept_deferred_sets();
     }
 
-    /// Resumes the sets that have no HTLC in doubt, while other HTLCs are still in doubt.
+    /// Resumes the sets that have no undetermined HTLC, while other HTLCs are still undetermined.
     pub(in crate::machine) fn go_on_where_certain(&mut self) {
         let undecided = self.index.sets.iter().copied();
-        let certain = undecided.filter(|hash| !self.sets().is_set_in_doubt(hash)).collect();
+        let certain = undecided.filter(|hash| !self.sets().is_set_undetermined(hash)).collect();
         self.go_on_with(certain);
     }
 
     /// Returns whether the HTLC is not final and has not been replayed since the restore, which closed all sessions.
-    fn is_in_doubt(&self, key: &CircuitKey) -> bool {
+    fn is_undetermined(&self, key: &CircuitKey) -> bool {
         let Some(htlc) = self.core.htlcs.get(key) else { return false };
         let session = self.core.front_nodes.get(&key.node).and_then(|front| front.session.as_ref());
         let held = session.is_some_and(|session| session.id == htlc.session);

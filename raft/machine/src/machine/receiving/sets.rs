@@ -249,7 +249,7 @@ impl ReceivingHandler<'_> {
 
     /// Fails the undecided sets that have an HTLC at a removed front node. That HTLC is never replayed, so these sets
     /// can never meet the settlement preconditions. Runs in the entry that removes the node, so that no other HTLC can
-    /// join first. A set that is in doubt after a restore is kept until LND has reported the outcome of its other
+    /// join first. A set that is undetermined after a restore is kept until LND has reported the outcome of its other
     /// HTLCs. An accepted hold invoice keeps its set, and the unreachable HTLCs become UNCONFIRMED.
     pub(in crate::machine) fn fail_sets_at_removed(&mut self) {
         for hash in self.index.sets.clone() {
@@ -260,7 +260,7 @@ impl ReceivingHandler<'_> {
                 let unreachable = self.parts_at_removed(&hash);
                 if self.sets().is_committed(&hash) {
                     self.mark_unconfirmed(unreachable);
-                } else if !unreachable.is_empty() && !self.sets().is_set_in_doubt(&hash) {
+                } else if !unreachable.is_empty() && !self.sets().is_set_undetermined(&hash) {
                     self.fail_set(hash, SetFailure::Temporary(TemporaryCause::FrontNodeRemoved));
                 }
             }

@@ -35,7 +35,7 @@ impl ReceivingHandler<'_> {
             let due: Vec<_> = self.index.deadlines.range(range).map(|(_, _, key)| *key).collect();
             for key in due {
                 let Some(hash) = self.core.htlcs.get(&key).map(|htlc| htlc.hash) else { continue };
-                if self.sets().is_set_in_doubt(&hash) {
+                if self.sets().is_set_undetermined(&hash) {
                     continue;
                 }
                 // An earlier iteration may have failed this HTLC's set, and another set may be selected now.

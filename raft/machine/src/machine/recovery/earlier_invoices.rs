@@ -5,9 +5,11 @@
 //! * Neither applies to a *pending* HTLC of a hold invoice: one that a journal names, or that was already on a channel
 //!   of a node with a gap. The application may have paid out, so the invoice is accepted again, even if it is unknown
 //!   or has expired since.
+//! * An invoice with an *unexplained* HTLC can be paid only by that HTLC.
 //! * An invoice that a fenced cluster could still settle at a front node waits until that node's journal is read.
 
 use super::Recovery;
+use crate::invariants;
 use crate::machine::command::ProposedHtlc;
 use crate::machine::front_nodes::FrontNodeView;
 use crate::machine::model::{DetailsCause, Invoice, InvoiceKind, InvoiceState, LND_INTERCEPT_DELTA};
@@ -141,17 +143,32 @@ impl ReceivingHandler<'_> {
         if is_pending && is_hold && !planted(Mutant::RestoreForgetsHolds) {
             return Admission::PendingHold(self.recovery.backup_height);
         }
-        let completes_earlier_set = self.is_protected(hash) && (is_pending || !has_gap);
+        let completes_earlier_set =
+            self.is_protected(hash) && (is_pending || !(has_gap || self.recovery.unexplained.contains(hash)));
         match generation {
             _ if planted(Mutant::RestoreVoidsNothing) => Admission::Regular,
             None => Admission::Refused(DetailsCause::UnknownInvoice),
             // That front node was removed or given up before its journal was read.
             Some(_) if self.recovery.is_left_to_fenced(*hash) => Admission::Refused(DetailsCause::Canceled),
             Some(_) if completes_earlier_set => Admission::Regular,
-            Some(base) if base >= self.recovery.voided_before && !self.recovery.has_doubts() => {
+            Some(base) if base < self.recovery.voided_before || self.recovery.may_lack_payments() => {
+                Admission::Refused(DetailsCause::Canceled)
+            }
+            Some(_)
+                if self.recovery.unexplained.contains(hash) && !planted(Mutant::RestoreTrustsUnexplained) =>
+            {
+                if is_pending {
+                    Admission::Regular
+                } else {
+                    Admission::Refused(DetailsCause::Canceled)
+                }
+            }
+            Some(_) => {
+                if invariants::are_enabled() {
+                    self.recovery.assert_payable(*hash, &key.node);
+                }
                 Admission::Regular
             }
-            Some(_) => Admission::Refused(DetailsCause::Canceled),
         }
     }
 

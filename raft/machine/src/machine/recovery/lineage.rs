@@ -38,7 +38,7 @@ pub(in crate::machine) struct Lineage {
     /// The front nodes that were fenced, and paid nothing that the restore lacks.
     complete_payers: BTreeSet<NodePubkey>,
     /// The front nodes that the restore read, or whose journals it awaits.
-    front_nodes: BTreeSet<NodePubkey>,
+    pub(super) front_nodes: BTreeSet<NodePubkey>,
     /// Whether every payment that the restore may lack has a signed tag.
     has_signed_tags: bool,
     /// The [`State::unreconciled_since_ms`] of the backup.
@@ -74,7 +74,7 @@ impl Lineage {
 
 impl Recovery {
     /// Returns whether an invoice of an earlier generation may have been paid in a gap.
-    pub(super) fn has_doubts(&self) -> bool {
+    pub(super) fn may_lack_payments(&self) -> bool {
         !self.lineage.is_empty() && !self.gaps.is_empty() && !planted(Mutant::RestoreTrustsGaps)
     }
 
@@ -160,6 +160,12 @@ impl State {
         self.recovery.lineage.complete_payers.contains(node)
     }
 
+    /// Returns whether the restore is known to have fenced a proxy.
+    #[must_use]
+    pub fn has_fenced_a_proxy(&self) -> bool {
+        !self.recovery.lineage.complete_payers.is_empty()
+    }
+
     /// Returns whether the restore read this front node's journal or left a gap for it.
     #[must_use]
     pub fn is_known_to_restore(&self, node: &NodePubkey) -> bool {
@@ -214,6 +220,8 @@ impl State {
             unreconciled_since_ms,
             original_events: former.original_events,
         };
+        // The new replicas note their own issuers.
+        self.recovery.issuers = Default::default();
         self.check_paths_except(&signed_nodes);
         self.sending.note_used_nodes(payers);
         self.sending.distrust_missing_records();

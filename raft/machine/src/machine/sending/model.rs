@@ -77,7 +77,7 @@ pub enum FailureReason {
     Canceled,
     /// LND or its proxy refused the request, or the request was never sent.
     Refused,
-    /// The request did not reach LND before its fence.
+    /// The request did not reach LND before its cutoff.
     Fenced,
     /// The caller's budget does not allow the payment.
     OverBudget,

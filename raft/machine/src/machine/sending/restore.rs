@@ -60,7 +60,7 @@ impl SendingHandler<'_> {
             attempt.failure = Some(Failure { reason: FailureReason::Canceled, detail });
         }
         (payment.order, payment.amount_msat) = (new.order.clone(), new.amount_msat);
-        // The reconciliation has waited for the fences of the original cluster's requests.
+        // The reconciliation has waited for the cutoffs of the original cluster's requests.
         self.open_attempt(
             payment,
             AttemptRequest { node, tag: new.id, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 },

@@ -81,3 +81,17 @@ pub(super) fn a_missed_key_rotation_raises_credential_key_missing() -> Case {
             world.cli(0, &["keys", "deliver", "--dir", &world.cluster_dir()]).await;
         })
 }
+
+pub(super) fn replaced_tls_keys_raise_recovery_file_outdated() -> Case {
+    Case::new("MuxRecoveryFileOutdated")
+        .cause(async |world| {
+            world.cli(0, &["certificates", "renew", "--replace-keys", "--dir", &world.cluster_dir()]).await;
+        })
+        .remedy(async |world| {
+            let (dir, file) =
+                (world.cluster_dir(), world.cluster.dir().join("new.toml").display().to_string());
+            let saved =
+                world.cluster.muxd(&["recovery-file", "--dir", &dir, "--save-to", &file]).await.unwrap();
+            assert!(saved.done() && !saved.err.contains("could not confirm"), "{saved:?}");
+        })
+}

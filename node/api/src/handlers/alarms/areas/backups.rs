@@ -36,6 +36,13 @@ entries! {
     .alert(5 * MINUTE, &[], "{job}: the restore may have missed payments; reconcile them and accept the gaps")
     .old_query("max by (job, namespace) (mux_restore_gaps) > 0");
 
+    RECOVERY_FILE_OUTDATED = Entry::warning(
+        "MuxRecoveryFileOutdated",
+        &[Area::Backups],
+        "Run `muxd recovery-file --dir DIR --save-to FILE` on a machine that reaches the API, and replace your offline copy.",
+    )
+    .alert(24 * HOUR, &[], "{job}: the recovery file has replaced keys; write a new one");
+
     BACKUP_ABSENT = Entry::unchecked("MuxBackupAbsent", &[Area::Backups], &[], SCHEDULE_BACKUP).optional();
 
     BACKUP_UNCHECKED = Entry::unchecked("MuxBackupUnchecked", &[Area::Backups], &[], "Start or upgrade those replicas, or take a backup.");
@@ -43,6 +50,12 @@ entries! {
 
 pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_restore))),
+    Check::Cluster(|context, _| {
+        let summary =
+            "A restore would bring replaced TLS keys back, because no recovery file has been written since.";
+        let is_outdated = context.read_cluster(State::is_recovery_file_outdated);
+        Vec::from_iter(is_outdated.then(|| RECOVERY_FILE_OUTDATED.raise(summary.into())))
+    }),
     Check::Cluster(|context, facts| {
         let now_ms = facts.overview.checked_at_ms;
         let since_ms = context.backup_record.get().map_or(now_ms, |record| record.since_ms);

@@ -4,8 +4,10 @@ use super::*;
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::fence_status::Verdict;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
+use mux_raft::machine::model::LND_INTERCEPT_DELTA;
+use mux_raft::suspension::MarkCause;
 use mux_raft::types::LogTimeMs;
-use muxd_replica::link::{FenceView, JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters};
+use muxd_replica::link::{FenceView, FrontNodeView, JournalView, Links, gap_cause, gap_matters};
 use std::collections::BTreeSet;
 
 /// A gap that ends before the cluster's first event is closed with log time 1, and hides nothing from this time on.
@@ -40,11 +42,20 @@ entries! {
     CLUSTER_FENCED = Entry::critical(
         "MuxClusterFenced",
         &[Area::Proxies],
-        "Stop this cluster. To use it instead, stop the other one, and run `muxd proxy --reset-fence` on the proxy's machine.",
+        "Stop this cluster. To use it instead, stop the other one, run `muxd proxy --reset-fence` on the proxy's machine, and \
+         then `muxcli cluster resume`.",
     )
     .needs(&[Need::Proxy])
     .alert(2 * MINUTE, &[], "{job}: a proxy serves another generation of this cluster")
     .query("max by (job, namespace) (mux_fenced_nodes) > 0");
+
+    CLUSTER_OUTDATED = Entry::critical(
+        "MuxClusterOutdated",
+        &[Area::Replicas, Area::Journals],
+        "Keep every data directory. Run `muxcli backup save --without-quorum` against the replica with the newest data, stop the \
+         replicas, and restore that backup with `muxd restore`.",
+    )
+    .alert(0, &[], "{job}: the cluster is suspended, because its data was rolled back; restore it");
 
     JOURNAL_ABSENT = Entry::unchecked("MuxJournalAbsent", &[Area::Journals], &[], "Upgrade the proxy to 0.8.0 or later, and enable its journal.")
         .optional();
@@ -54,6 +65,7 @@ entries! {
 
 pub(super) const CHECKS: &[Check] = &[
     Check::Replica(|context, _| of_links(context)),
+    Check::Replica(|context, _| of_mark(context)),
     Check::Cluster(|_, facts| facts.nodes.iter().filter_map(unchecked).collect()),
 ];
 
@@ -77,6 +89,29 @@ fn of_links(context: &Context) -> Vec<Finding> {
     found
 }
 
+/// Reports a suspension, and for each front node the first block by which the repair must be complete.
+fn of_mark(context: &Context) -> Vec<Finding> {
+    let Some(mark) = context.consensus.state().suspension().mark() else { return Vec::new() };
+    let summary = format!("The cluster is suspended, because {}.", mark.reason);
+    if mark.cause == MarkCause::Superseded {
+        return vec![CLUSTER_FENCED.raise(summary)];
+    }
+    let deadline = |view: FrontNodeView| {
+        let recorded = context.read_cluster(|state| {
+            let undecided = state.unresolved_htlcs(&view.node).filter(|htlc| htlc.verdict.is_none());
+            undecided.map(|htlc| htlc.incoming_expiry).min()
+        });
+        let height =
+            recorded.into_iter().chain(view.earliest_expiry).min()?.saturating_sub(LND_INTERCEPT_DELTA);
+        Some(CLUSTER_OUTDATED.raise(format!(
+            "The earliest known deadline of a hold invoice or another waiting payment at {} is block {height}.",
+            view.alias
+        )))
+    };
+    let views = context.running_links.get().map(Links::views).unwrap_or_default();
+    [CLUSTER_OUTDATED.raise(summary)].into_iter().chain(views.into_iter().filter_map(deadline)).collect()
+}
+
 fn unchecked(node: &ProbedNode) -> Option<Finding> {
     let alias = &node.alias;
     let finding = match (&node.proxy, &node.journal) {
@@ -94,7 +129,8 @@ fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
     let FenceView::Present(status) = fence else { return None };
     match status.verdict() {
         Verdict::Current => {}
-        Verdict::Waiting | Verdict::Ready => return None,
+        // The cluster's mark reports a replacement, even after the proxy has forgotten it.
+        Verdict::Waiting | Verdict::Ready | Verdict::Superseded => return None,
         Verdict::Contested => {
             let summary = format!(
                 "This restored cluster cannot use {alias}, because another cluster with a quorum does."
@@ -102,7 +138,7 @@ fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
             let remedy = "Stop the cluster that you do not want. The takeover follows a minute later.";
             return Some(CLUSTER_FENCED.raise(summary).remedy(remedy));
         }
-        Verdict::Superseded | Verdict::Conflicting | Verdict::Unspecified => {
+        Verdict::Conflicting | Verdict::Unspecified => {
             let summary =
                 format!("This cluster is fenced, because a restored cluster has taken over {alias}.");
             return Some(CLUSTER_FENCED.raise(summary));
@@ -131,12 +167,6 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Findi
     let status = match journal {
         JournalView::Unknown | JournalView::Absent => return Vec::new(),
         JournalView::Failing(why) => return vec![failing(why)],
-        JournalView::OfLostCluster => {
-            let summary = format!(
-                "The payments at {alias} wait, because its receipt journal has invoices that this cluster lacks."
-            );
-            return vec![JOURNAL_FAILING.raise(summary).remedy(LOST_CLUSTER_REMEDY).critical(true)];
-        }
         JournalView::Present(status) => status,
     };
     let mut alarms = Vec::new();

@@ -5,6 +5,7 @@ use super::clocks::CORRECT_CLOCK;
 use super::*;
 use mux_proto::mux::v1::ReplicaOverview;
 use mux_raft::consensus::HandshakeFailure;
+use mux_raft::suspension::AWAITS_PROXIES;
 
 entries! {
     // The query's second clause fires if replicas reported metrics within the last hour, but none does now.
@@ -150,6 +151,13 @@ fn of_quorum(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     let waits = context.consensus.status().borrow().waits.clone().unwrap_or_default();
     let finding = if context.consensus.lost_files().is_some() {
         raise("it has lost its files").remedy("Do not stop it yet, and follow the remedy of MuxDataLost.")
+    } else if context.consensus.state().suspension().mark().is_some() {
+        raise("the cluster is suspended")
+            .remedy("Follow the remedy of MuxClusterOutdated or MuxClusterFenced.")
+    } else if waits == AWAITS_PROXIES {
+        raise("it does not know yet whether its data is the newest")
+            .detail(&waits)
+            .remedy("Start a front node with its proxy.")
     } else if let Some(reason) = context.consensus.suspension() {
         raise(&reason).remedy("If two clusters use the node, stop the one that you do not want.")
     } else if let Some(failure) = facts.handshakes.values().min() {

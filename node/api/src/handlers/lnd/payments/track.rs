@@ -108,7 +108,7 @@ async fn confirm_unpaid(
     let Some(payment) = latest else {
         return at_front_nodes(context, records, only_final);
     };
-    // Another client of a node may have paid the hash. An open record with a tag is a fenced request.
+    // Another client of a node may have paid the hash. An open record with a tag is a request that was cut off.
     records.retain(|(_, record)| {
         matches!(record, Ok(Some((record, _))) if payment.has_failed() && match record.status() {
             PaymentStatus::Succeeded => true,

@@ -314,7 +314,7 @@ fn outdated_active_channels_are_refreshed_from_a_lookups_channel_listing() {
     let lists = rig.lists;
     rig.keep_look_ups = true;
     rig.pass(300_000);
-    assert_eq!(rig.lists, lists + 1, "asked for without an HTLC that is in doubt");
+    assert_eq!(rig.lists, lists + 1, "asked for without an HTLC that is undetermined");
     let (number, _) = rig.kept_look_ups.remove(0);
     let listing = ChannelSnapshot { active: BTreeSet::from([CHANNEL + 1]), ..ChannelSnapshot::default() };
     rig.tell(|core, state, now| core.looked_up(number, lookup_result(Some(listing), Vec::new()), state, now));

@@ -4,7 +4,7 @@
 use super::*;
 use mux_raft::machine::restoring::DifferenceKind;
 
-/// Returns a state that was restored half an hour after its backup, with HTLC 1 of invoice 1 in doubt indefinitely.
+/// Returns a state that was restored half an hour after its backup, with HTLC 1 of invoice 1 undetermined indefinitely.
 fn with_doubt(mut before: impl FnMut(&mut MachineHarness)) -> MachineHarness {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
@@ -16,7 +16,7 @@ fn with_doubt(mut before: impl FnMut(&mut MachineHarness)) -> MachineHarness {
 }
 
 #[test]
-fn an_htlc_in_doubt_that_lnd_never_replays_blocks_only_its_own_set() {
+fn an_htlc_undetermined_that_lnd_never_replays_blocks_only_its_own_set() {
     let mut world = with_doubt(|world| world.hold(2, part(3, 1, 400, 1000)));
     assert_eq!(world.judge(1, whole_htlc(2, 2)), Verdict::Settle);
     world.hold(2, part(1, 2, 600, 1000));
@@ -30,7 +30,7 @@ fn an_htlc_in_doubt_that_lnd_never_replays_blocks_only_its_own_set() {
     world.pass(60_000);
     assert_eq!(world.verdict(2, 1), Some(Verdict::Fail(FailReason::MppTimeout)));
     world.pass(120_000);
-    assert_eq!((world.verdict(1, 1), world.verdict(2, 2)), (None, None), "the set in doubt waits");
+    assert_eq!((world.verdict(1, 1), world.verdict(2, 2)), (None, None), "the undetermined set waits");
     // LND reports the HTLC's resolution at its expiry at the latest.
     world.end(1, 1, FinalOutcome::Failed);
     world.pass(70_000);
@@ -53,7 +53,7 @@ fn a_restored_set_does_not_time_out_until_all_front_nodes_have_reconnected() {
 }
 
 #[test]
-fn a_part_that_went_on_chain_while_its_set_was_in_doubt_fails_when_the_doubt_ends() {
+fn a_part_that_went_on_chain_while_its_set_was_undetermined_fails_when_the_wait_ends() {
     let mut world = with_doubt(|world| {
         world.hold(2, part(3, 1, 400, 1000));
         world.hold(2, part(3, 2, 400, 1000));
@@ -85,7 +85,7 @@ fn lnd_settling_a_replayed_part_of_a_restored_set_proves_the_decision() {
 }
 
 #[test]
-fn raising_the_level_unblocks_sets_that_are_not_in_doubt() {
+fn raising_the_level_unblocks_sets_that_are_not_undetermined() {
     let mut world = MachineHarness::auto(2).at_level(3);
     world.hold(1, part(1, 1, 400, 1000));
     world.state.begin_anew();
@@ -94,7 +94,7 @@ fn raising_the_level_unblocks_sets_that_are_not_in_doubt() {
     connect(&mut world, 2);
     world.hold(2, whole_htlc(2, 1));
     world.pass(200_000);
-    assert_eq!(world.verdict(2, 1), None, "below level 4, any HTLC in doubt blocks all sets");
+    assert_eq!(world.verdict(2, 1), None, "below level 4, any undetermined HTLC blocks all sets");
     world.run(Command::raise_feature_level());
     assert_eq!(world.verdict(2, 1), Some(Verdict::Settle));
     assert_eq!(world.verdict(1, 1), None);

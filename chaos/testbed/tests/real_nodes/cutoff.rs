@@ -1,4 +1,4 @@
-//! The behaviour of LND on which the fence of outgoing payments relies, and a sender that is paused before it sends.
+//! The behaviour of LND on which the cutoff of outgoing payments relies, and a sender that is paused before it sends.
 
 use crate::network::payouts::{Order, Payouts, SEND, payments, succeeded};
 use crate::network::{Backend, Lnd, TIMEOUT, tls, wait_until};
