@@ -217,6 +217,7 @@ fn current_commands() -> Vec<Command> {
         Command::WantReplicas { names: BTreeMap::from([(1, "mux-0".into()), (4, "mux-3".into())]) },
         Command::DiskSpace(mux_raft::machine::disk_space::DiskSpaceCommand::Measured(Default::default())),
         Command::Clock(mux_raft::machine::clock::ClockCommand::Confirm { date_ms: 1 }),
+        Command::WidenMargin,
     ]
 }
 

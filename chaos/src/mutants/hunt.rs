@@ -31,6 +31,7 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
         Mutant::GivesAllAtOnce => run.has(FaultKind::Leaves) && run.lnds.nodes > 1,
         Mutant::InfoIsLife => run.has(FaultKind::BackendStops),
         Mutant::ProxyResumesReplay => run.has(FaultKind::HostilePeer) && run.lnds.proxies,
+        Mutant::ProxyKeepsNoDecision => Disaster::outlasts_expiry(seed),
         Mutant::RestoreTrustsGaps => Disaster::loses_journal(seed),
         Mutant::RestoreIgnoresLateJournal => Disaster::delays_journal(seed),
         Mutant::HeadNotCompared
@@ -54,6 +55,7 @@ fn disaster_check(mutant: Mutant) -> Option<&'static str> {
         | Mutant::SuspensionNotStored => Some("rollback:"),
         // openraft panics when it must remove a committed entry.
         Mutant::FollowsOlderLeader => Some(""),
+        Mutant::ProxyKeepsNoDecision => Some("outage:"),
         Mutant::RestoreForgetsHolds => Some("hold invoice:"),
         Mutant::RestoreReusesNumbers => Some("subscriber:"),
         _ => None,

@@ -189,6 +189,7 @@ conditions! {
     RollbackSuspended Disaster "a majority of the volumes was put back, and the cluster stayed suspended across a restart",
     RollbackHarmless Disaster "all replicas restarted with at most a minority of old volumes, and the cluster served",
     RestoredClusterRolledBack Disaster "a restored cluster was suspended after a rollback",
+    SettledWithoutReplicas Disaster "a decided HTLC was unfinished while all replicas were down beyond its expiry",
     ProxyWiped Disaster "a proxy lost its directory",
     JournalReadLate Disaster "a journal that turned up after a restore closed its gap",
     PaymentRecovered Disaster "a restore recovered a payment from a journal",

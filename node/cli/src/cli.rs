@@ -12,6 +12,7 @@ mod proxy;
 mod restore;
 mod setup;
 
+use crate::arguments::parse;
 use crate::formats::Formats;
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
@@ -228,16 +229,6 @@ pub fn main(
     formats: &dyn Formats,
 ) -> ExitCode {
     dispatch(parse(definition(), arguments, version), disguise, formats)
-}
-
-/// Parses a command line like [`Parser::try_parse_from`], with a definition and a version that the caller supplies.
-pub(crate) fn parse<Program: Parser>(
-    definition: clap::Command,
-    arguments: impl IntoIterator<Item = OsString>,
-    version: &'static str,
-) -> Result<Program, clap::Error> {
-    let mut found = definition.version(version).try_get_matches_from(arguments)?;
-    Program::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut Program::command()))
 }
 
 fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides, formats: &dyn Formats) -> ExitCode {

@@ -70,7 +70,7 @@ use std::process::ExitCode;
 /// Runs `muxcli` with `arguments`, which start with the program name. `--version` prints `version`.
 #[must_use]
 pub fn main(arguments: Vec<OsString>, version: &'static str, formats: &dyn Formats) -> ExitCode {
-    let cli: Cli = match crate::cli::parse(help::with_groups(Cli::command()), arguments, version) {
+    let cli: Cli = match crate::arguments::parse(help::with_groups(Cli::command()), arguments, version) {
         Ok(cli) => cli,
         // clap exits with code 2 on a usage error, which matches `Failure::Usage`.
         Err(error) => error.exit(),

@@ -101,7 +101,8 @@ async fn run(
     to_cln: &mpsc::Sender<String>,
     sockets: Sockets,
 ) {
-    let (Sockets { rpc, mut proxies }, mut plugin) = (sockets, Plugin::default());
+    let version = std::env::var("LIGHTNINGD_VERSION").unwrap_or_default();
+    let (Sockets { rpc, mut proxies }, mut plugin) = (sockets, Plugin::for_version(&version));
     let ((responses, requests), (to_rpc, frames)) = (split(rpc), mpsc::channel(FRAMES_QUEUED_MAX));
     let (mut responses, mut tasks) = (FrameReader::new(responses), JoinSet::new());
     tasks.spawn(async move { drop(write_frames(requests, frames).await) });

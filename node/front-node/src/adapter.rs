@@ -39,6 +39,7 @@ pub fn request_from_lnd(request: ForwardHtlcInterceptRequest) -> HtlcRequest {
         auto_fail_height: request.auto_fail_height,
         custom_records: request.custom_records,
         in_wire_custom_records: request.in_wire_custom_records,
+        was_failed_back: false,
     }
 }
 

@@ -11,3 +11,6 @@ pub const LND_BROADCAST_DELTA: BlockHeight = 16;
 /// [`LND_INTERCEPT_DELTA`] blocks left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be
 /// closed by then. Two extra blocks cover blocks that arrive in quick succession.
 pub const RESCUE_MARGIN_MIN: BlockHeight = LND_INTERCEPT_DELTA + 2 - LND_BROADCAST_DELTA;
+
+/// The default margin once the cluster's deadlines allow it. It leaves as many blocks for the force-close as LND has.
+pub const RESCUE_MARGIN_WIDE: BlockHeight = LND_INTERCEPT_DELTA;

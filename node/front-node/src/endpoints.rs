@@ -182,21 +182,36 @@ impl Dialer {
         self.cache.forget(&self.config.node);
     }
 
+    #[doc(hidden)]
+    pub const fn endpoint_count(&self) -> usize {
+        self.listeners.len()
+    }
+
+    /// Connects to the endpoint at this position, even if its node is not active. Returns `None` if it is known to be no proxy.
+    #[doc(hidden)]
+    pub async fn connect_to_proxy(&self, position: usize) -> Result<Option<LndClient>, LndError> {
+        let Some((address, listener)) = self.listeners.get(position) else { return Ok(None) };
+        let client = self.open(address, &**listener).await?;
+        Ok((client.require_active().await.is_err() || client.is_shared()).then_some(client))
+    }
+
+    async fn open(&self, address: &str, listener: &dyn LndListener) -> Result<LndClient, LndError> {
+        let mut channel = listener.connect().await?;
+        if let Some(source) = &self.generation {
+            channel = with_header(channel, Arc::clone(source));
+        }
+        let macaroon = Macaroon::read(&*self.net, &self.config.macaroon).await?;
+        let client = LndClient::new(channel, address, macaroon).expecting(self.config.node, &self.network);
+        Ok(client.with_channel_points(self.points.clone()))
+    }
+
     /// Connects to one endpoint, checks that it is active, and verifies the node unless it is in the cache.
     async fn try_one(
         &self,
         address: &str,
         listener: &dyn LndListener,
     ) -> Result<EndpointConnection, LndError> {
-        let mut channel = listener.connect().await?;
-        if let Some(source) = &self.generation {
-            channel = with_header(channel, Arc::clone(source));
-        }
-        let FrontNodeConfig { macaroon, node, .. } = &self.config;
-        let macaroon = Macaroon::read(&*self.net, macaroon).await?;
-        let client = LndClient::new(channel, address, macaroon)
-            .expecting(*node, &self.network)
-            .with_channel_points(self.points.clone());
+        let (client, node) = (self.open(address, listener).await?, &self.config.node);
         client.require_active().await?;
         let serves_others = client.proxied().map(|proxied| proxied.serves_others);
         for kind in [false, true] {

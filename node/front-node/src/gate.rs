@@ -38,12 +38,25 @@ const CLN_MINIMUM: (u32, u32) = (25, 9);
 /// Checks a version that CLN reports, such as `v26.06.6` or `25.09rc1-modded`. The error says what to do.
 #[doc(hidden)]
 pub fn check_cln_version(version: &str) -> anyhow::Result<()> {
-    let mut numbers =
-        version.trim_start_matches('v').split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(year)), Some(Ok(month))) if (year, month) >= CLN_MINIMUM => Ok(()),
-        _ => Err(anyhow!("{CLN_PREFIX}{version} cannot be used: upgrade it to 25.09 or later")),
+    let is_usable = cln_release(version).is_some_and(|release| release >= CLN_MINIMUM);
+    if is_usable {
+        Ok(())
+    } else {
+        Err(anyhow!("{CLN_PREFIX}{version} cannot be used: upgrade it to 25.09 or later"))
     }
+}
+
+/// Returns whether this CLN crashes at every start once it has stopped with a blinded HTLC in its hook
+/// (ElementsProject/lightning#8974).
+#[doc(hidden)]
+#[must_use]
+pub fn cannot_hold_blinded(cln_version: &str) -> bool {
+    cln_release(cln_version).is_some_and(|release| release < (26, 4))
+}
+
+fn cln_release(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.trim_start_matches('v').split(|c: char| !c.is_ascii_digit()).map(str::parse);
+    numbers.next()?.ok().zip(numbers.next()?.ok())
 }
 
 /// An LND version number, parsed from a text such as `0.21.1-beta commit=v0.21.1-beta`.

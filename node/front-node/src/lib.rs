@@ -41,6 +41,8 @@ mod net;
 mod new_htlcs;
 pub mod permissions;
 mod replay_guard;
+#[doc(hidden)]
+pub mod rescue;
 pub mod stream;
 mod tested_versions;
 mod tls;

@@ -42,6 +42,8 @@ pub const PROXY: MacaroonRole = MacaroonRole {
         "/lnrpc.Lightning/ListChannels",
         "/lnrpc.Lightning/SubscribeChannelEvents",
         "/lnrpc.Lightning/LookupHtlcResolution",
+        "/lnrpc.Lightning/CloseChannel",
+        "/lnrpc.Lightning/AddInvoice",
         "/lnrpc.Lightning/CheckMacaroonPermissions",
         "/lnrpc.Lightning/ChannelAcceptor",
         "/lnrpc.Lightning/GetNodeInfo",

@@ -6,7 +6,7 @@
 use crate::adapter::{request_from_lnd, resolution_to_lnd};
 use crate::{LndClient, LndError};
 use mux_machine::types::LogIndex;
-use mux_proto::mux::proxy::v1::{SealedRecord, SitRequest, sit_request, sit_response};
+use mux_proto::mux::proxy::v1::{Decision, SealedRecord, SitRequest, sit_request, sit_response};
 use muxd_common::task;
 use muxd_lightning::htlc::{HtlcRequest, Resolution};
 use std::convert::Infallible;
@@ -59,8 +59,8 @@ pub struct Stream {
 
 /// A message to LND or to a proxy.
 enum OutboundMessage {
-    /// A response, with the receipt that a proxy must journal first.
-    Answer(Resolution, Option<SealedRecord>),
+    /// A response, with the receipt that a proxy must journal first, and the decision that it keeps.
+    Answer(Resolution, Option<SealedRecord>, Option<Box<Decision>>),
     /// For a proxy only: the Raft log index at which this replica became the link owner, or 0 if it is not the owner.
     Claim(LogIndex),
 }
@@ -76,12 +76,17 @@ impl AnswerSender {
     /// Queues a response. A full queue closes the stream, because a dropped response would never be sent again on it.
     /// LND replays the HTLC on the next stream.
     pub fn send(&self, response: Resolution) {
-        self.send_with_receipt(response, None);
+        self.send_with_receipt(response, None, None);
     }
 
     /// Queues a response like [`Self::send`]. A proxy journals the receipt before it passes the response on.
-    pub fn send_with_receipt(&self, response: Resolution, receipt: Option<SealedRecord>) {
-        self.write(OutboundMessage::Answer(response, receipt));
+    pub fn send_with_receipt(
+        &self,
+        response: Resolution,
+        receipt: Option<SealedRecord>,
+        decision: Option<Decision>,
+    ) {
+        self.write(OutboundMessage::Answer(response, receipt, decision.map(Box::new)));
     }
 
     /// Sends a proxy the Raft log index at which this replica became the link owner, or 0 if it is not the owner.
@@ -186,7 +191,7 @@ async fn read_from_lnd(
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let answers = ReceiverStream::new(messages).filter_map(|message| match message {
-        OutboundMessage::Answer(answer, _) => Some(resolution_to_lnd(answer)),
+        OutboundMessage::Answer(answer, ..) => Some(resolution_to_lnd(answer)),
         OutboundMessage::Claim(_) => None,
     });
     let is_reported = AtomicBool::new(false);
@@ -219,14 +224,17 @@ async fn read_from_proxy(
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let messages = ReceiverStream::new(messages).map(|message| match message {
-        OutboundMessage::Answer(answer, receipt) => SitRequest {
+        OutboundMessage::Answer(answer, receipt, decision) => SitRequest {
+            decision: decision.map(|decision| *decision),
             word: Some(sit_request::Word::Answer(resolution_to_lnd(answer))),
             receipt,
             writes_receipts: false,
         },
-        OutboundMessage::Claim(at) => {
-            SitRequest { word: Some(sit_request::Word::Claim(at)), receipt: None, writes_receipts: true }
-        }
+        OutboundMessage::Claim(at) => SitRequest {
+            word: Some(sit_request::Word::Claim(at)),
+            writes_receipts: true,
+            ..Default::default()
+        },
     });
     let mut stream = client.sit(messages).await?;
     put(StreamItem::Attached)?;
@@ -235,7 +243,9 @@ async fn read_from_proxy(
             Some(sit_response::Word::IsServed(true)) => put(StreamItem::Held)?,
             Some(sit_response::Word::IsServed(false)) => return Err(LndError::Replaced),
             Some(sit_response::Word::Offer(request)) => {
-                put(StreamItem::Request(Arc::new(request_from_lnd(request))))?
+                let request =
+                    HtlcRequest { was_failed_back: response.was_failed_back, ..request_from_lnd(request) };
+                put(StreamItem::Request(Arc::new(request)))?;
             }
             // Ignore message types from newer versions.
             None => {}

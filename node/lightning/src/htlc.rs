@@ -57,6 +57,8 @@ pub struct HtlcRequest {
     pub custom_records: CustomRecords,
     /// The custom records in the incoming `update_add_htlc` message.
     pub in_wire_custom_records: CustomRecords,
+    /// Whether a proxy has failed the HTLC back before. That FAIL may or may not reach the peer.
+    pub was_failed_back: bool,
 }
 
 /// The interceptor's response to an [`HtlcRequest`].

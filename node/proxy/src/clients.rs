@@ -46,7 +46,7 @@ impl StreamingService<ForwardHtlcInterceptResponse> for InterceptorHandler {
             let to = session.answers();
             let reading = async move {
                 while let Ok(Some(answer)) = answers.message().await {
-                    to.send(resolution_from_lnd(answer), None).await;
+                    to.send(resolution_from_lnd(answer), (None, None)).await;
                 }
             };
             let to_request = |message| match message {
@@ -70,11 +70,13 @@ impl StreamingService<SitRequest> for ReplicaStreamHandler {
             let session = attach(&slot, ClientRole::Replica { claim: 0 }, metadata.into_headers()).await?;
             let reading = read_replica_messages(requests, session.answers());
             let convert = |message| {
+                let was_failed_back =
+                    matches!(&message, ClientMessage::Deliver(request) if request.was_failed_back);
                 let word = match message {
                     ClientMessage::Deliver(request) => sit_response::Word::Offer(owned(request)),
                     ClientMessage::Served(is_served) => sit_response::Word::IsServed(is_served),
                 };
-                Some(SitResponse { word: Some(word) })
+                Some(SitResponse { word: Some(word), was_failed_back })
             };
             Ok(Response::new(serve(session, reading, convert).boxed()))
         })
@@ -138,9 +140,11 @@ fn owned(request: SharedRequest) -> ForwardHtlcInterceptRequest {
 }
 
 async fn read_replica_messages(mut requests: Streaming<SitRequest>, to: ResponseSender) {
-    while let Ok(Some(SitRequest { word, receipt, writes_receipts })) = requests.message().await {
+    while let Ok(Some(SitRequest { word, receipt, writes_receipts, decision })) = requests.message().await {
         match word {
-            Some(sit_request::Word::Answer(answer)) => to.send(resolution_from_lnd(answer), receipt).await,
+            Some(sit_request::Word::Answer(answer)) => {
+                to.send(resolution_from_lnd(answer), (receipt, decision)).await
+            }
             Some(sit_request::Word::Claim(at)) => to.claim(at, writes_receipts).await,
             // Ignore message types from newer versions.
             None => {}

@@ -19,6 +19,7 @@ struct Observations {
     alone_since: Option<Duration>,
     lacks_standby: bool,
     absent_interceptors: Vec<String>,
+    cannot_close: bool,
 }
 
 impl ProxyHealth {
@@ -37,11 +38,17 @@ impl ProxyHealth {
         seen.absent_interceptors = absent_interceptors;
     }
 
+    /// Records whether the macaroon forbids the protective force-close, and returns the former value.
+    pub(super) fn set_cannot_close(&self, cannot_close: bool) -> bool {
+        std::mem::replace(&mut self.0.lock().cannot_close, cannot_close)
+    }
+
     pub(super) fn add_to(&self, status: FenceStatus) -> FenceStatus {
         let seen = self.0.lock();
         FenceStatus {
             lacks_standby: seen.lacks_standby,
             absent_interceptors: seen.absent_interceptors.clone(),
+            cannot_close: seen.cannot_close,
             ..status
         }
     }

@@ -35,7 +35,7 @@ pub use segment::check_journal_parsers;
 
 use disk::{Directory, Disk};
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
-use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
+use mux_proto::mux::proxy::v1::{Decision, JournalStatus, SealedRecord, UpdateJournalRequest};
 use parking_lot::Mutex;
 use queue::WriteQueue;
 use retention::Limits;
@@ -107,13 +107,40 @@ impl Journal {
 
     /// Calls `send` once the receipt, or a gap in its place, is recorded. A closed journal drops the settle, and the
     /// node then replays the HTLC to the next proxy.
-    pub(super) fn settle(&self, receipt: Option<SealedRecord>, send: impl FnOnce() + Send + 'static) {
-        self.change(|queue| queue.settle(receipt, Box::new(send)));
+    pub(super) fn settle(
+        &self,
+        receipt: Option<SealedRecord>,
+        decision: Option<Decision>,
+        send: impl FnOnce() + Send + 'static,
+    ) {
+        match decision {
+            Some(decision) => self.keep([(receipt, decision)], send),
+            None => self.change(|queue| queue.settle(receipt, Box::new(send))),
+        }
+    }
+
+    /// Writes decisions, each after its receipt, and calls `then` once everything so far is synced, or has failed.
+    pub(super) fn keep(
+        &self,
+        decisions: impl IntoIterator<Item = (Option<SealedRecord>, Decision)>,
+        then: impl FnOnce() + Send + 'static,
+    ) {
+        let with_receipt =
+            |(receipt, decision): (Option<_>, _)| receipt.into_iter().chain([segment::record_of(&decision)]);
+        let records = decisions.into_iter().flat_map(with_receipt).collect();
+        self.change(|queue| {
+            queue.update(UpdateJournalRequest { records, sync: true, ..Default::default() }, Box::new(then))
+        });
+    }
+
+    /// Returns a value that changes with each new segment and each loss of records, or `None` while nothing can be written.
+    pub(super) fn revision(&self) -> Option<(u64, u64)> {
+        self.queue.lock().revision()
     }
 
     /// Opens the gap that a settle without a receipt would open.
     pub(super) fn note_missing_receipts(&self) {
-        self.settle(None, || {});
+        self.settle(None, None, || {});
     }
 
     /// Opens the gap that makes the current cluster read the receipts of a fenced one. Call it before [`Self::settle`].

@@ -145,7 +145,8 @@ impl RecoveryService for JournalApi {
         } else {
             Vec::new()
         };
-        Ok(Response::new(self.slot.health.add_to(FenceStatus { log, unresolved_hashes, ..status })))
+        let status = FenceStatus { keeps_decisions: log.is_some(), log, unresolved_hashes, ..status };
+        Ok(Response::new(self.slot.health.add_to(status)))
     }
 
     async fn append_log(

@@ -8,6 +8,7 @@
 //! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
 //! * `journal` makes a receipt durable before each of the cluster's settles reaches the node. `journal_api` serves the receipts.
 //!   `left_journal` notices a journal that was left behind in a move to systemd.
+//! * `decision_api` takes the decided settles that the proxy finishes by itself.
 //! * `fence` refuses the clusters that a restore has replaced.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` removes
@@ -36,6 +37,7 @@ mod closing;
 mod config;
 mod connection_check;
 mod console;
+mod decision_api;
 mod error;
 mod event_filter;
 mod fence;

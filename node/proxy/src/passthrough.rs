@@ -214,7 +214,7 @@ impl Passthrough {
             SUBSCRIBE_HTLC_EVENTS if self.hides_cluster_settlements => Some(is_cluster_settlement),
             _ => None,
         };
-        if self.cap.is_some() {
+        if self.cluster.is_some() {
             restrict_close(&mut request).await?;
             refuse_probe(&mut request).await?;
         }

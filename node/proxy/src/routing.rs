@@ -9,11 +9,12 @@
 //! * `firewall` limits the HTLCs that all interceptors resumed.
 //! * `replays` detects forwards that may be replays.
 //! * `failure_guard` withholds failures that would end LND's stream.
-//! * `cluster` selects the active replica.
+//! * `cluster` selects the active replica. `decisions` finishes its settles.
 //! * `validation` checks a response against its HTLC.
 //! * `invariants` states what holds between events.
 
 mod cluster;
+mod decisions;
 mod failure_guard;
 mod firewall;
 mod interceptors;
@@ -23,11 +24,13 @@ mod replays;
 mod tests;
 mod validation;
 
+use decisions::Decisions;
+pub(super) use decisions::id_of;
 use failure_guard::HarmfulFailDetector;
 use mux_machine::invariants::{are_due, precondition};
 use mux_machine::mutant::{Mutant, planted};
 use muxd_firewall::Firewall;
-use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker};
+use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker, ReplayScope};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
@@ -142,6 +145,7 @@ pub(super) struct HtlcRouter {
     /// The auto-fail heights of the cluster's HTLCs that the proxy has failed back by itself on this stream. A later
     /// stream cannot rely on them: LND may have lost the FAIL, and another proxy may have shown the HTLC to a replica.
     failed_back: BTreeMap<HtlcId, u32>,
+    decisions: Decisions,
     tracker: NewHtlcTracker,
     list_query: ChannelListQueryState,
     failure_guard: HarmfulFailDetector,
@@ -198,6 +202,7 @@ impl HtlcRouter {
         self.height = height;
         self.firewall.set_height(height);
         self.failed_back.retain(|_, end| *end > height);
+        self.decisions.block(height);
         let is_over = |htlc: &HeldHtlc| {
             let end =
                 if htlc.is_on_chain { htlc.request.incoming_expiry } else { auto_fail_height(&htlc.request) };
@@ -287,10 +292,10 @@ impl HtlcRouter {
         }
         self.htlcs.insert(key, HeldHtlc { request, is_on_chain, is_first, since: now, stage });
         if !is_ours {
-            self.pass_to_interceptors(now, key);
-        } else if let Some(replica) = self.served() {
-            self.show(replica, key);
+            return self.pass_to_interceptors(now, key);
         }
+        self.served().into_iter().for_each(|replica| self.show(replica, key));
+        self.finish_decided(now, key);
     }
 
     /// Handles a client's response. `answer` is an error if the response was malformed. An invalid response ends the
@@ -312,7 +317,7 @@ impl HtlcRouter {
                 HtlcStage::Unverified if now.saturating_sub(htlc.since) >= UNVERIFIED_TIMEOUT => {
                     timed_out.push(*key)
                 }
-                HtlcStage::Cluster { is_unseen } if is_cluster_away => {
+                HtlcStage::Cluster { is_unseen } if is_cluster_away && !self.is_decided(*key) => {
                     let (is_fresh, limit) = match planted(Mutant::ProxyForgetsShown) {
                         true => (true, FAIL_BACK_AFTER / 100),
                         false => (*is_unseen && self.came_meanwhile(*key), FAIL_BACK_AFTER),
@@ -340,18 +345,29 @@ impl HtlcRouter {
                 self.revoke(client, key);
                 self.advance(now, key, HtlcChanges::default());
             } else {
-                // Fail the HTLC back the way LND does while its interceptor slot is empty.
-                let end = self.htlcs.get(&key).map_or(0, |htlc| auto_fail_height(&htlc.request));
-                self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None)));
-                if !self.htlcs.contains_key(&key) {
-                    self.failed_back.insert(key, end);
-                }
+                self.fail_back(now, key);
             }
         }
         for key in timed_out {
             self.start_chain(now, key);
         }
+        self.limit_journal_wait(now);
         self.with_firewall(now, |firewall| firewall.tick(now));
+    }
+
+    /// Fails an HTLC back the way LND does while its interceptor slot is empty.
+    fn fail_back(&mut self, now: Duration, key: HtlcId) {
+        let Some(request) = self.htlcs.get(&key).map(|htlc| Arc::clone(&htlc.request)) else { return };
+        self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None)));
+        if self.htlcs.contains_key(&key) {
+            return;
+        }
+        self.failed_back.insert(key, auto_fail_height(&request));
+        if self.decisions.is_enabled && self.backend.replays == ReplayScope::AnyHtlc {
+            // The response that `refuse` has added must wait for the journal.
+            self.outputs.pop();
+            self.fail_durably(now, key, request.incoming_expiry);
+        }
     }
 
     pub(super) fn is_of_cluster(&self, client: ClientId) -> bool {
@@ -448,6 +464,7 @@ impl HtlcRouter {
         is_possible?;
         match (&htlc.stage, &answer.action) {
             (_, HtlcAction::Settle(_)) => self.end(key, Some(answer)),
+            _ if self.is_decided(key) => {}
             // A replica modifies a resumed HTLC only to make it a guarded resume. Ignore that change: the proxy's
             // stream has been open for longer, so the proxy knows better whether the HTLC may be a replay.
             (HtlcStage::Cluster { .. }, HtlcAction::Resume(_)) => self.pass_to_interceptors(now, key),

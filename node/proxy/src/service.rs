@@ -2,6 +2,7 @@
 
 use super::config::{Interceptor, LndConfig};
 use super::console::with_console;
+use super::decision_api;
 use super::fence::Fence;
 use super::firewall::{FirewallHandle, FirewallSetup};
 use super::held_calls::HeldCalls;
@@ -156,6 +157,8 @@ impl Service {
             slot: self.slot.clone(),
         });
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
+        let routes = routes
+            .merge(journals.as_ref().map(|_| decision_api::routes(self.slot.clone())).unwrap_or_default());
         let routes =
             routes.merge(journal_api::routes(journals, self.slot.clone(), side == ListenerKind::Cluster));
         let messages = self.onion_messages.clone().filter(|_| side == ListenerKind::Cluster);

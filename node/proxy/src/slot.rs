@@ -1,12 +1,16 @@
 //! The task that holds LND's interceptor slot, and the handles through which clients attach to it.
 //!
 //! * `task` owns LND's stream and drives the [`HtlcRouter`].
+//! * `decisions` journals the decided settles, and closes channels for them.
 //! * `retries` decides when to reconnect to LND.
 //! * `notifications` follows LND's blocks, channels, HTLC events and flags.
 
+mod decisions;
 mod notifications;
 mod retries;
 mod task;
+
+pub(crate) use decisions::is_settle;
 
 use super::channel_feed::ChannelFeed;
 use super::fence::{Caller, Fence};
@@ -16,7 +20,7 @@ use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy
 use super::telemetry::ProxyMetrics;
 use bytes::Bytes;
 use mux_machine::types::LogIndex;
-use mux_proto::mux::proxy::v1::SealedRecord;
+use mux_proto::mux::proxy::v1::{Decision, HandOverRequest, HandOverResponse, SealedRecord};
 use muxd_firewall::Firewall;
 use muxd_firewall::rules::Rules;
 use muxd_front_node::{LndClient, LocalLnd, LoggedErrors, Refusal};
@@ -56,14 +60,22 @@ pub(super) enum ClientMessage {
     Served(bool),
 }
 
+/// What a replica sends with a SETTLE response.
+pub(super) type SettleRecords = (Option<SealedRecord>, Option<Decision>);
+
 enum SlotTaskEvent {
     Attach {
         role: ClientRole,
         caller: Caller,
         reply: oneshot::Sender<Result<ClientSession, Status>>,
     },
-    /// A client's response, its receipt, and the time at which it arrived.
-    Answered(ClientId, Result<Resolution, Status>, Option<SealedRecord>, Instant),
+    /// A client's response, its receipt and decision, and the time at which it arrived.
+    Answered(ClientId, Result<Resolution, Status>, SettleRecords, Instant),
+    HandOver(Caller, HandOverRequest, oneshot::Sender<Result<HandOverResponse, Status>>),
+    /// The decisions that the journal had at the start.
+    Loaded(Vec<Decision>),
+    /// The channel of a force-close, and the indexes of its HTLCs that are final.
+    CloseEnded(u64, Vec<u64>),
     Claimed {
         client: ClientId,
         at: LogIndex,
@@ -134,6 +146,15 @@ impl InterceptorSlotHandle {
         let (names, policy) = interceptors.into_iter().unzip();
         let mut router = HtlcRouter::new(policy, has_cluster);
         router.with_firewall(epoch, |firewall| firewall.set_rules(epoch, rules));
+        if let Some(journal) = journals.as_ref().map(|journals| Arc::clone(&journals.receipts)) {
+            router.enable_decisions();
+            router.await_journal();
+            let events = events.clone();
+            let load = async move {
+                events.send(SlotTaskEvent::Loaded(journal.read_decisions().await)).await.is_ok()
+            };
+            muxd_common::task::spawn(stop.clone().run_until_cancelled_owned(load));
+        }
         let channel_feed = ChannelFeed::default();
         let task = SlotTask {
             channel_feed: channel_feed.clone(),
@@ -152,6 +173,7 @@ impl InterceptorSlotHandle {
             fence: Arc::clone(&fence),
             callers: BTreeMap::new(),
             attached_replicas: 0,
+            journal_revision: None,
         };
         let health = task.metrics.health.clone();
         let task = Box::pin(task.run(lnd, client, input));
@@ -189,6 +211,16 @@ impl InterceptorSlotHandle {
         // Sending fails only after the task has exited, which also drops `reply`.
         let _ = self.events.send(SlotTaskEvent::Firewall(call)).await;
         result.await.map_err(|_| Status::unavailable("the proxy is shutting down"))
+    }
+
+    pub(super) async fn hand_over(
+        &self,
+        caller: Caller,
+        request: HandOverRequest,
+    ) -> Result<HandOverResponse, Status> {
+        let (reply, response) = oneshot::channel();
+        let _ = self.events.send(SlotTaskEvent::HandOver(caller, request, reply)).await;
+        response.await.map_err(|_| Status::unavailable("the proxy is shutting down"))?
     }
 
     /// Calls [`HtlcRouter::withdraw_from_fenced`].
@@ -237,9 +269,9 @@ pub(super) struct ResponseSender {
 }
 
 impl ResponseSender {
-    pub(super) async fn send(&self, answer: Result<Resolution, Status>, receipt: Option<SealedRecord>) {
+    pub(super) async fn send(&self, answer: Result<Resolution, Status>, records: SettleRecords) {
         // Sending fails only while the proxy shuts down, and LND then replays the HTLC.
-        let _ = self.events.send(SlotTaskEvent::Answered(self.id, answer, receipt, Instant::now())).await;
+        let _ = self.events.send(SlotTaskEvent::Answered(self.id, answer, records, Instant::now())).await;
     }
 
     /// Reports the Raft log index at which this replica became the link owner.

@@ -211,7 +211,7 @@ pub(super) async fn restrict_close(request: &mut Request<Body>) -> Result<(), St
         read_message(request).await.map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
     if !CloseChannelRequest::decode(message.clone()).is_ok_and(|known| known.encode_to_vec() == message) {
         return Err(Status::permission_denied(
-            "with [sending], the proxy's cluster port closes channels only without options: call LND itself",
+            "the proxy's cluster port closes channels only without options: call LND itself",
         ));
     }
     write_message(request, &message);
@@ -230,7 +230,7 @@ pub(super) async fn refuse_probe(request: &mut Request<Body>) -> Result<(), Stat
         RouteFeeRequest::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
     if !message.payment_request.is_empty() {
         return Err(Status::permission_denied(
-            "with [sending], the proxy's cluster port refuses to estimate a payment request's fee, because LND would \
+            "the proxy's cluster port refuses to estimate a payment request's fee, because LND would \
              send HTLCs: pass dest and amt_sat instead",
         ));
     }

@@ -7,6 +7,9 @@ pub struct SitRequest {
     /// For a `claim`: whether the replica journals the HTLCs of hold invoices. Otherwise the journal records a gap.
     #[prost(bool, tag = "4")]
     pub writes_receipts: bool,
+    /// With a `receipt`: the decision that the proxy keeps until the HTLC is final.
+    #[prost(message, optional, tag = "5")]
+    pub decision: ::core::option::Option<Decision>,
     #[prost(oneof = "sit_request::Word", tags = "1, 2")]
     pub word: ::core::option::Option<sit_request::Word>,
 }
@@ -26,6 +29,9 @@ pub mod sit_request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SitResponse {
+    /// For an `offer`: whether the proxy has failed this HTLC back before. That FAIL may or may not reach the peer.
+    #[prost(bool, tag = "3")]
+    pub was_failed_back: bool,
     #[prost(oneof = "sit_response::Word", tags = "1, 2")]
     pub word: ::core::option::Option<sit_response::Word>,
 }
@@ -41,6 +47,44 @@ pub mod sit_response {
         #[prost(message, tag = "2")]
         Offer(super::super::super::super::routerrpc::ForwardHtlcInterceptRequest),
     }
+}
+/// What becomes of one HTLC. This is also the stored format in the journal.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decision {
+    #[prost(uint64, tag = "1")]
+    pub chan_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub htlc_id: u64,
+    /// Empty only in the journal, for an HTLC that the proxy has failed back by itself.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub preimage: ::prost::bytes::Bytes,
+    /// The CLTV expiry of the incoming HTLC.
+    #[prost(uint32, tag = "4")]
+    pub expiry: u32,
+    /// The height from which the channel is force-closed for the HTLC, or 0 for never.
+    #[prost(uint32, tag = "5")]
+    pub close_height: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandedDecision {
+    #[prost(message, optional, tag = "1")]
+    pub decision: ::core::option::Option<Decision>,
+    #[prost(message, optional, tag = "2")]
+    pub receipt: ::core::option::Option<SealedRecord>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HandOverRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub decisions: ::prost::alloc::vec::Vec<HandedDecision>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandOverResponse {
+    /// Whether the decisions are on the proxy's disk.
+    #[prost(bool, tag = "1")]
+    pub is_durable: bool,
+    /// For each decision: whether the proxy has settled the HTLC on chain.
+    #[prost(bool, repeated, tag = "2")]
+    pub on_chain: ::prost::alloc::vec::Vec<bool>,
 }
 /// Also the format of the file in which a proxy keeps its rules.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -249,7 +293,7 @@ pub struct CheckFenceRequest {
     /// Whether the caller has decided a settle at this node. If the verdict is CURRENT, every takeover starts its wait again.
     #[prost(bool, tag = "5")]
     pub has_settled: bool,
-    /// Whether a proxy has admitted the caller's generation before. It then does not yield to an older one that has a quorum,
+    /// Whether the caller's restore has fenced a proxy. The caller then does not yield to an older one that has a quorum,
     /// unless a reset of this fence has dismissed it.
     #[prost(bool, tag = "6")]
     pub has_fenced: bool,
@@ -276,6 +320,12 @@ pub struct FenceStatus {
     /// The other interceptors that are disconnected, and for which an HTLC has waited for ten seconds.
     #[prost(string, repeated, tag = "41")]
     pub absent_interceptors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the proxy finishes decided settles by itself. False before version 0.10.0.
+    #[prost(bool, tag = "42")]
+    pub keeps_decisions: bool,
+    /// Whether the proxy's macaroon is known not to permit the protective force-close.
+    #[prost(bool, tag = "43")]
+    pub cannot_close: bool,
 }
 /// Nested message and enum types in `FenceStatus`.
 pub mod fence_status {
@@ -685,6 +735,266 @@ pub mod seat_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.proxy.v1.SeatService";
     impl<T> tonic::server::NamedService for SeatServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod decision_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Lets a proxy finish decided settles by itself. Requires the same macaroon as `Sit`. A proxy without a journal returns
+    /// UNIMPLEMENTED.
+    #[derive(Debug, Clone)]
+    pub struct DecisionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl DecisionServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> DecisionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DecisionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            DecisionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Journals the decisions that are new, with their receipts. If the node is down or a standby, the call fails with
+        /// UNAVAILABLE, and the proxy repeats it once the node is active.
+        pub async fn hand_over(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HandOverRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HandOverResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.proxy.v1.DecisionService/HandOver",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.proxy.v1.DecisionService", "HandOver"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod decision_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with DecisionServiceServer.
+    #[async_trait]
+    pub trait DecisionService: std::marker::Send + std::marker::Sync + 'static {
+        /// Journals the decisions that are new, with their receipts. If the node is down or a standby, the call fails with
+        /// UNAVAILABLE, and the proxy repeats it once the node is active.
+        async fn hand_over(
+            &self,
+            request: tonic::Request<super::HandOverRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HandOverResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Lets a proxy finish decided settles by itself. Requires the same macaroon as `Sit`. A proxy without a journal returns
+    /// UNIMPLEMENTED.
+    #[derive(Debug)]
+    pub struct DecisionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> DecisionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for DecisionServiceServer<T>
+    where
+        T: DecisionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.proxy.v1.DecisionService/HandOver" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::hand_over(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for DecisionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.proxy.v1.DecisionService";
+    impl<T> tonic::server::NamedService for DecisionServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

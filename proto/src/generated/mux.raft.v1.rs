@@ -411,7 +411,7 @@ pub struct Suspension {
     /// Whether a proxy has stored a head at this revision.
     #[prost(bool, tag = "4")]
     pub expects_head: bool,
-    /// Whether a proxy's fence has ever admitted this restored cluster.
+    /// Whether the restore that created this cluster has fenced a proxy.
     #[prost(bool, tag = "5")]
     pub has_fenced: bool,
 }

@@ -50,6 +50,7 @@ impl ReferenceModel {
             | Command::Recovery(_)
             | Command::Extended(_)
             | Command::Definition(_)
+            | Command::WidenMargin
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

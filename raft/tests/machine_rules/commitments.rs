@@ -140,6 +140,27 @@ fn raising_the_level_settles_a_hold_invoice_whose_settle_request_was_pending() {
 }
 
 #[test]
+fn the_margin_widens_once_unless_a_cltv_delta_was_small_and_no_deadline_moves() {
+    for (cltv_delta, margin) in [(31, 18), (30, 6)] {
+        let mut world = accepted_at(level::WIDE_MARGIN);
+        let policy = world.state.front_node(&node(1)).unwrap().policy;
+        for policy in [mux_raft::machine::model::FrontNodePolicy { scid: 99, cltv_delta, ..policy }, policy] {
+            world.run(Command::PutFrontNode { node: node(1), alias: "alice".into(), policy });
+        }
+        assert!(world.state.awaits_wide_margin());
+        world.run(Command::WidenMargin);
+        assert_eq!(
+            (world.state.settings().margin_blocks, world.state.settle_deadline_height(&hash(1))),
+            (margin, Some(DEADLINE))
+        );
+        set_margin(&mut world, 6);
+        world.run(Command::WidenMargin);
+        assert_eq!((world.state.awaits_wide_margin(), world.state.narrow_margin()), (false, Some(6)));
+        assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap(), world.state);
+    }
+}
+
+#[test]
 fn changing_the_margin_never_advances_the_deadline_of_an_accepted_set() {
     let mut world = accepted();
     for (margin, deadline) in [(144, DEADLINE), (20, DEADLINE), (2, DEADLINE + 4), (100, DEADLINE + 4)] {

@@ -241,7 +241,7 @@ fn accepted_sets_are_never_displaced_and_a_completing_part_still_obeys_the_chann
 }
 
 #[test]
-fn a_set_undetermined_is_never_displaced() {
+fn an_undetermined_set_is_never_displaced() {
     let mut world = cluster(2);
     world.hold(1, part(1, 0, 1, 1001));
     world.hold(2, part(1, 5, 400, 1000));
@@ -286,7 +286,7 @@ fn after_a_restore_parts_replace_the_junk_that_the_original_cluster_failed() {
 }
 
 #[test]
-fn after_a_restore_a_hold_invoice_does_not_commit_to_a_part_undetermined() {
+fn after_a_restore_a_hold_invoice_does_not_commit_to_an_undetermined_part() {
     let mut world = cluster(483);
     world.add(1, InvoiceKind::Hold, 1000);
     let half = |htlc_id| of_kind(InvoiceKind::Hold, part(1, htlc_id, 500, 1000));

@@ -8,7 +8,7 @@ fn restored(world: &MachineHarness) -> &RestoreStatus {
 }
 
 #[test]
-fn a_restore_without_htlcs_undetermined_needs_no_reconciliation() {
+fn a_restore_without_undetermined_htlcs_needs_no_reconciliation() {
     let mut world = raised(1);
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
@@ -130,7 +130,7 @@ fn a_payment_that_waits_for_parts_after_a_restore_still_finishes_after_a_second_
 }
 
 #[test]
-fn no_deadline_fails_a_set_undetermined_and_a_late_proof_still_settles_it() {
+fn no_deadline_fails_an_undetermined_set_and_a_late_proof_still_settles_it() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     let mut late = part(1, 1, 300, 1000);
@@ -151,7 +151,7 @@ fn no_deadline_fails_a_set_undetermined_and_a_late_proof_still_settles_it() {
 }
 
 #[test]
-fn a_set_undetermined_with_a_part_on_chain_waits_for_the_resolution_of_its_other_parts() {
+fn an_undetermined_set_with_a_part_on_chain_waits_for_the_resolution_of_its_other_parts() {
     for settled in [true, false] {
         let mut world = raised(2);
         world.hold(1, part(1, 1, 400, 1000));
@@ -305,7 +305,7 @@ fn final_resolutions_that_contradict_the_backup_are_reported_and_raise_alarms() 
 }
 
 #[test]
-fn accepting_the_restore_stops_waiting_for_htlcs_undetermined() {
+fn accepting_the_restore_stops_waiting_for_undetermined_htlcs() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);

@@ -16,7 +16,7 @@ fn with_doubt(mut before: impl FnMut(&mut MachineHarness)) -> MachineHarness {
 }
 
 #[test]
-fn an_htlc_undetermined_that_lnd_never_replays_blocks_only_its_own_set() {
+fn an_undetermined_htlc_that_lnd_never_replays_blocks_only_its_own_set() {
     let mut world = with_doubt(|world| world.hold(2, part(3, 1, 400, 1000)));
     assert_eq!(world.judge(1, whole_htlc(2, 2)), Verdict::Settle);
     world.hold(2, part(1, 2, 600, 1000));

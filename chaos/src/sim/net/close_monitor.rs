@@ -27,7 +27,8 @@ impl ForceCloseMonitor {
         match &packet.content {
             // A proxy also gives its stream to a replica without a claim, as soon as the link owner disappears.
             Payload::Data(bytes) if packet.to == ConnectionEnd::Client && self.seats.contains(&call) => {
-                let served = SitResponse { word: Some(sit_response::Word::IsServed(true)) };
+                let served =
+                    SitResponse { word: Some(sit_response::Word::IsServed(true)), ..Default::default() };
                 if messages(bytes).any(|bytes| SitResponse::decode(bytes).is_ok_and(|said| said == served)) {
                     self.owners.insert((to, from));
                 }
@@ -103,8 +104,10 @@ mod tests {
         let mut closes = ForceCloseMonitor::default();
         closes.observe((replica, lnd), &packet(1, Payload::request(SIT)));
         for (is_served, strangers) in [(false, 1), (true, 0)] {
-            let response =
-                Payload::framed([SitResponse { word: Some(sit_response::Word::IsServed(is_served)) }]);
+            let response = Payload::framed([SitResponse {
+                word: Some(sit_response::Word::IsServed(is_served)),
+                ..Default::default()
+            }]);
             closes.observe((lnd, replica), &Packet { to: ConnectionEnd::Client, ..packet(1, response) });
             closes.observe((replica, lnd), &packet(2, Payload::request(CLOSE)));
             let request = CloseChannelRequest { force: true, ..CloseChannelRequest::default() };

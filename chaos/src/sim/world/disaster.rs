@@ -5,13 +5,14 @@
 //! * `shop`, `subscriber`: the applications and their payers.
 //! * `faults`: the faults around the disaster, and the gaps that they may cause.
 //! * `operator`: backups and restores. `old_cluster`: what the lost cluster had, and the return of its majority.
-//! * `rollback`: volumes from a snapshot, before the replicas are lost.
+//! * `rollback`: volumes from a snapshot, before the replicas are lost. `outage`: replicas that return after all expiries.
 //! * `audit`: the end of a run, which collects the records for [`crate::check::disaster`].
 
 mod audit;
 mod faults;
 mod old_cluster;
 mod operator;
+mod outage;
 mod rollback;
 mod shop;
 mod subscriber;
@@ -193,6 +194,9 @@ impl Disaster {
         self.log(format_args!("{:?}", self.faults));
         self.heal()?;
         self.call("the first payment", self.shop.clone().open())?;
+        if Self::outlasts_expiry(self.config.seed) {
+            return self.outlast_expiry();
+        }
         self.take_backup()?;
         if self.config.seed.is_multiple_of(MISTAKE_EVERY) {
             self.restore_by_mistake()?;

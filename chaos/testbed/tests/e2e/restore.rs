@@ -79,7 +79,7 @@ async fn a_payment_partly_settled_after_the_backup_is_settled_in_full_by_the_res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_accept_stops_waiting_for_htlcs_undetermined_at_an_unreachable_node() {
+async fn restore_accept_stops_waiting_for_undetermined_htlcs_at_an_unreachable_node() {
     let mut world = TestCluster::start(|_| {}).await;
     world.cli(0, &["settings", "--auto-settle", "false"]).await;
     let (text, held) = world.invoice(AMOUNT_MSAT).await;

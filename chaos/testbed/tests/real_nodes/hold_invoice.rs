@@ -209,9 +209,9 @@ impl Network {
         panic!("payment {hash} is still in flight after {CLAIM_BLOCKS} blocks");
     }
 
-    /// Mines until 24 blocks before `expiry`, when the protective force-close is due. Returns whether it happened.
+    /// Mines until 38 blocks before `expiry`, when the protective force-close is due. Returns whether it happened.
     pub async fn mine_to_force_close(&self, hash: PaymentHash, expiry: u32) -> bool {
-        self.mine_to(expiry - 24).await;
+        self.mine_to(expiry - 38).await;
         let is_closing = || async { self.fronts[0].htlc_expiry(hash).await.is_none().then_some(()) };
         until("the channel is force-closed", TIMEOUT / 3, is_closing).await.is_ok()
     }

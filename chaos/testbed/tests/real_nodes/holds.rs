@@ -12,16 +12,16 @@ use mux_proto::lndapi::lnrpc::{
 use mux_proto::mux::v1::InvoiceState;
 use mux_testbed::cluster::until;
 
-const PAYER: usize = 0;
-const REFERENCE_PAYER: usize = 1;
+pub(crate) const PAYER: usize = 0;
+pub(crate) const REFERENCE_PAYER: usize = 1;
 
 /// One accepted invoice of the cluster, and one of LND.
-struct HoldInvoicePair {
-    network: Network,
-    ours: HoldInvoice,
-    reference: HoldInvoice,
+pub(crate) struct HoldInvoicePair {
+    pub(crate) network: Network,
+    pub(crate) ours: HoldInvoice,
+    pub(crate) reference: HoldInvoice,
     /// The actual expiry height of all HTLCs.
-    expiry: u32,
+    pub(crate) expiry: u32,
 }
 
 pub(crate) async fn network(backend: Backend) -> Network {
@@ -29,7 +29,7 @@ pub(crate) async fn network(backend: Backend) -> Network {
 }
 
 impl HoldInvoicePair {
-    async fn start(backend: Backend, parts: u64) -> Self {
+    pub(crate) async fn start(backend: Backend, parts: u64) -> Self {
         let network = network(backend).await;
         let ours = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, parts).await;
         let reference = HoldInvoice::accepted(&network, Payee::Lnd, REFERENCE_PAYER, parts).await;
@@ -38,7 +38,7 @@ impl HoldInvoicePair {
         Self { network, ours, reference, expiry }
     }
 
-    async fn stop_payers(&mut self) {
+    pub(crate) async fn stop_payers(&mut self) {
         for payer in &mut self.network.payers {
             payer.stop().await;
         }
@@ -48,18 +48,18 @@ impl HoldInvoicePair {
         .await;
     }
 
-    async fn restart_payers(&mut self) {
+    pub(crate) async fn restart_payers(&mut self) {
         for payer in &mut self.network.payers {
             payer.restart().await;
         }
     }
 
-    async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         self.reference.settle(&self.network).await;
         self.ours.settle(&self.network).await;
     }
 
-    async fn assert_both_collected(self) {
+    pub(crate) async fn assert_both_collected(self) {
         assert_collected(&self.network, &[(REFERENCE_PAYER, &self.reference), (PAYER, &self.ours)]).await;
         self.network.end().await;
     }

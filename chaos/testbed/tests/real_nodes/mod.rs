@@ -44,6 +44,7 @@ mod relayed_calls;
 mod remote_signer;
 mod store;
 mod taproot;
+mod unattended;
 mod wallet;
 
 pub use backend::Backend;

@@ -20,7 +20,7 @@ use setup::{OfferNetwork, RELAY_ALL};
 /// The amount of most offers. It is not a whole number of satoshis, so that any rounding shows.
 const PRICE_MSAT: u64 = 20_000_123;
 
-scenario!(cln: cln_and_ldk_pay_one_offer_through_every_fault);
+scenario!([cln_26_06]: cln_and_ldk_pay_one_offer_through_every_fault);
 async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
     let mut net = OfferNetwork::start_with(backend, true).await;
     let (before_msat, offer) = (net.fronts_balance_msat().await, net.open_offer(&[]).await);
@@ -45,7 +45,7 @@ async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
     net.end().await;
 }
 
-scenario!(cln: the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed);
+scenario!([cln_26_06]: the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed);
 async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: Backend) {
     let mut net = OfferNetwork::start(backend).await;
     net.add_private_cln(backend).await;
@@ -61,7 +61,27 @@ async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: 
     net.end().await;
 }
 
-// The peer that stops reading is alice's, who is the same LND on every CLN backend.
+scenario!([cln_25_09]: a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_path);
+async fn a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_path(backend: Backend) {
+    let net = OfferNetwork::start(backend).await;
+    let offer = net.open_offer(&["alice"]).await;
+    let checked = net.admins[0].call("/mux.v1.OfferService/CheckOfferPaths", CheckOfferPathsRequest {}).await;
+    let CheckOfferPathsResponse { paths, .. } = checked.unwrap();
+    assert!(
+        paths.iter().any(|path| path.alias == "carol" && path.warnings.concat().contains("26.04")),
+        "{paths:?}"
+    );
+    net.network.wait_output("status", |status| status.to_string().contains("26.04")).await;
+    for customer in &net.customers() {
+        let invoice = net.buy(customer, &offer, receiving::USUAL).await;
+        assert!(
+            invoice.htlcs.iter().all(|htlc| hex::encode(&htlc.front_node) == net.front("alice").pubkey),
+            "{invoice:?}"
+        );
+    }
+    net.end().await;
+}
+
 scenario!([cln_26_06]: peers_without_a_channel_keep_no_reply_or_request_from_arriving);
 async fn peers_without_a_channel_keep_no_reply_or_request_from_arriving(backend: Backend) {
     let net = OfferNetwork::start(backend).await;
@@ -70,7 +90,6 @@ async fn peers_without_a_channel_keep_no_reply_or_request_from_arriving(backend:
     net.end().await;
 }
 
-// Alice, who gives the discount, is the same LND on every CLN backend.
 scenario!([cln_26_06]: cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount);
 async fn cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount(backend: Backend) {
     let net = OfferNetwork::start(backend).await;

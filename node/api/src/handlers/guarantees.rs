@@ -53,6 +53,11 @@ struct NodeSetup {
     lacks_journal: bool,
     /// Whether there is a proxy whose fence is missing or not stored.
     lacks_fence: bool,
+    /// Whether there is a proxy with a journal that keeps no decisions.
+    has_old_proxy: bool,
+    proxy_cannot_close: bool,
+    /// Whether the cluster has an offer, and the node is a Core Lightning that must hold no blinded HTLC.
+    is_unfit_for_offers: bool,
     is_cln: bool,
     lacks_clock: bool,
     /// Whether the node's route hints have a fee, from which a payer can deduct an inbound discount.
@@ -70,7 +75,7 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 11] = [
+const NODE_RULES: [NodeRule; 14] = [
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
@@ -103,7 +108,7 @@ const NODE_RULES: [NodeRule; 11] = [
                   channel, so a peer that stops signing gets a settled HTLC back.",
         remedy: "Run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`. The \
                  replica's macaroon needs uri:/lnrpc.Lightning/CloseChannel and \
-                 uri:/lnrpc.Lightning/AddInvoice. The proxy's macaroon lacks them.",
+                 uri:/lnrpc.Lightning/AddInvoice.",
     },
     NodeRule {
         cause: Cause::Permission,
@@ -155,8 +160,33 @@ const NODE_RULES: [NodeRule; 11] = [
         affects_hold_invoices: true,
         is_off: |node| node.lacks_journal,
         summary: "There is no receipt journal at {nodes}, so a restore loses the payments that were received or held \
-                  there after the backup. Nor can the node show that the replicas' data was rolled back.",
+                  there after the backup. Nor can the proxy show that the replicas' data was rolled back, or finish a decided \
+                  settle by itself.",
         remedy: "Upgrade the proxy to 0.8.0 or later, and set journal.enabled = true in its configuration.",
+    },
+    NodeRule {
+        cause: Cause::NodeVersion,
+        affects_hold_invoices: true,
+        is_off: |node| node.has_old_proxy,
+        summary: "The proxy at {nodes} cannot finish a decided settle by itself, so the peer can get it back if no replica runs.",
+        remedy: "Upgrade the proxy to 0.10.0 or later, and run `muxd setup` on the node's machine again.",
+    },
+    NodeRule {
+        cause: Cause::Permission,
+        affects_hold_invoices: true,
+        is_off: |node| node.proxy_cannot_close,
+        summary: "The macaroon of the proxy at {nodes} cannot force-close a channel, so a peer that stops signing gets a settled \
+                  HTLC back if no replica runs.",
+        remedy: "Run `muxd setup` on the node's machine again. The proxy's macaroon needs uri:/lnrpc.Lightning/CloseChannel and \
+                 uri:/lnrpc.Lightning/AddInvoice.",
+    },
+    NodeRule {
+        cause: Cause::NodeVersion,
+        affects_hold_invoices: false,
+        is_off: |node| node.is_unfit_for_offers,
+        summary: "Offers cannot be paid through {nodes}: before 26.04, Core Lightning cannot start again if it stops while it \
+                  holds a part of such a payment.",
+        remedy: "Upgrade Core Lightning to 26.04 or later. Until then, use mux-cln-plugin 0.10.0 or later, which holds none.",
     },
     NodeRule {
         cause: Cause::NoFence,
@@ -227,12 +257,18 @@ impl Context {
                 FenceView::Absent => !lacks_proxy,
                 FenceView::Present(status) => !status.save_error.is_empty(),
             };
+            let fence = if let FenceView::Present(status) = &view.fence { Some(status) } else { None };
             let policy = self.read_cluster(|state| state.front_node(&view.node).map(|front| front.policy));
             Some(NodeSetup {
                 alias: view.alias,
                 lacks_proxy,
                 lacks_journal,
                 lacks_fence,
+                has_old_proxy: fence.is_some_and(|status| status.log.is_some() && !status.keeps_decisions),
+                is_unfit_for_offers: is_cln
+                    && view.refuses_blinded
+                    && self.read_cluster(|state| state.offers().next().is_some()),
+                proxy_cannot_close: fence.is_some_and(|status| status.cannot_close),
                 is_cln,
                 lacks_clock,
                 has_hint_fee: policy.is_some_and(|policy| policy.fee_base_msat > 0 || policy.fee_ppm > 0),

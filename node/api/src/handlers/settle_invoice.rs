@@ -47,7 +47,8 @@ enum SettleIntentStatus {
 
 impl Context {
     /// Settles an invoice like [`Self::decide`], and waits until the decision is known to take effect. A cluster that a
-    /// restore has replaced can commit it before it learns of the fence, but cannot collect the payment.
+    /// restore has replaced can commit it before it learns of the fence, but cannot collect the payment. And
+    /// only a proxy that has the decision can collect it without the replicas.
     pub(super) async fn settle(
         &self,
         hash: PaymentHash,
@@ -66,8 +67,9 @@ impl Context {
             })
         };
         let time_ms = self.read_cluster(State::time_ms);
-        let confirmed =
-            join_all(unresolved_at().into_iter().flatten().map(|node| links.await_unfenced(node, time_ms)));
+        let confirmed = join_all(
+            unresolved_at().into_iter().flatten().map(|node| links.confirm_settle(node, hash, time_ms)),
+        );
         // This replica may be the only one that does not reach a front node.
         let finished = async { while unresolved_at().is_some() && applied.changed().await.is_ok() {} };
         let why = tokio::select! {
@@ -76,7 +78,7 @@ impl Context {
             _ = confirmed => return Ok(decision_index),
             () = self.stop.cancelled() => "this replica is shutting down".into(),
             () = tokio::time::sleep_until(deadline) => {
-                self.consensus.suspension().unwrap_or_else(|| "a front node of the payment does not respond".into())
+                self.consensus.suspension().unwrap_or_else(|| "a front node of the payment does not respond, or its proxy cannot write".into())
             }
         };
         Err(ProposeError::Unknown(format!("the settle is decided, but not confirmed: {why}")).into())

@@ -2,11 +2,12 @@
 
 use super::{ANSWER_BYTES_MAX, LndClient, LndError};
 use crate::error::is_unknown_method;
+use mux_proto::mux::proxy::v1::decision_service_client::DecisionServiceClient;
 use mux_proto::mux::proxy::v1::journal_service_client::JournalServiceClient;
 use mux_proto::mux::proxy::v1::recovery_service_client::RecoveryServiceClient;
 use mux_proto::mux::proxy::v1::{
-    AppendLogRequest, AwaitLogRequest, CheckFenceRequest, FenceStatus, JournalStatus, ReadJournalRequest,
-    ReadJournalResponse, UpdateJournalRequest,
+    AppendLogRequest, AwaitLogRequest, CheckFenceRequest, FenceStatus, HandOverRequest, HandOverResponse,
+    JournalStatus, ReadJournalRequest, ReadJournalResponse, UpdateJournalRequest,
 };
 use std::time::Duration;
 use tonic::{Response, Status, Streaming};
@@ -31,6 +32,18 @@ impl LndClient {
             }
         };
         self.once("UpdateJournal", Box::pin(call)).await
+    }
+
+    /// Gives a proxy decided settles. Returns `None` if the endpoint keeps none.
+    pub async fn hand_over(&self, request: HandOverRequest) -> Result<Option<HandOverResponse>, LndError> {
+        let mut client = DecisionServiceClient::new(self.authorized());
+        let call = async {
+            match client.hand_over(request).await {
+                Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
+                answer => answer.map(|response| response.map(Some)),
+            }
+        };
+        self.once("HandOver", Box::pin(call)).await
     }
 
     /// Starts reading the journal's records from a log time on.

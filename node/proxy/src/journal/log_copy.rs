@@ -74,7 +74,7 @@ impl LogCopy {
             }
         }
         let (recorded, is_recorded) = oneshot::channel();
-        self.journal.settle(None, move || recorded.send(()).unwrap_or_default());
+        self.journal.settle(None, None, move || recorded.send(()).unwrap_or_default());
         is_recorded.await.map(|()| false).map_err(|_| Status::permission_denied(muxd_front_node::PROXY_STOPS))
     }
 }

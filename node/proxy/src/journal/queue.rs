@@ -280,6 +280,10 @@ impl WriteQueue {
         self.next.save |= self.gaps.add(open_gap(kind, now_ms, now_ms));
     }
 
+    pub(super) fn revision(&self) -> Option<(u64, u64)> {
+        Some((self.index.as_ref().filter(|_| !self.is_failing())?.current.number, self.gaps.revision()))
+    }
+
     pub(super) fn index(&self) -> Option<SegmentIndex> {
         self.index.clone()
     }

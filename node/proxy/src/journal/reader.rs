@@ -7,7 +7,9 @@ use super::manifest::{Segment, SegmentIndex};
 use super::segment::{self, FRAME_HEADER_BYTES, file_name};
 use super::startup::{self, StoredJournal};
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
-use mux_proto::mux::proxy::v1::{JournalStatus, ReadJournalResponse, SealedRecord, UpdateJournalRequest};
+use mux_proto::mux::proxy::v1::{
+    Decision, JournalStatus, ReadJournalResponse, SealedRecord, UpdateJournalRequest,
+};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,6 +18,8 @@ use tonic::Status;
 
 /// A message ends with the record that reaches this size.
 const MESSAGE_BYTES: usize = 1 << 20;
+
+const RETRY: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Passes the records from `since_ms` on to `take`, without changing the directory. The status includes the gaps that a
 /// proxy would add if it started there.
@@ -110,6 +114,29 @@ pub(crate) async fn send_records(
     Ok(JournalStatus { cursor: index.cursor, ..status })
 }
 
+impl Journal {
+    /// Returns the decisions in the last two segments, oldest first. Each segment repeats those that were kept at its start.
+    /// Waits until the directory is readable.
+    pub(crate) async fn read_decisions(&self) -> Vec<Decision> {
+        loop {
+            let _ = self.update(UpdateJournalRequest::default()).await;
+            let (disk, index) = (Arc::clone(&self.disk), self.queue.lock().index());
+            let read = move || {
+                let (segments, mut decisions) = (segments_since(&index?, 0), Vec::new());
+                for segment in &segments[segments.len().saturating_sub(2)..] {
+                    let contents = segment::parse(&disk.read(&file_name(segment.number)).ok()?, 0);
+                    decisions.extend(contents.records.iter().filter_map(segment::decision_in));
+                }
+                Some(decisions)
+            };
+            if let Ok(Some(decisions)) = run_blocking(&*self.disk, false, read).await {
+                return decisions;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
 fn segments_since(index: &SegmentIndex, since_ms: u64) -> Vec<Segment> {
     index.segments().filter(|segment| segment.bytes > 0 && segment.highest_time_ms >= since_ms).collect()
 }
@@ -124,7 +151,11 @@ pub(super) fn read_segment(
     file.truncate(usize::try_from(segment.bytes).unwrap_or(usize::MAX));
     let contents = segment::parse(&file, segment.bytes);
     let (mut messages, mut message, mut bytes) = (Vec::new(), Vec::new(), 0);
-    for record in contents.records.into_iter().filter(|record| record.time_ms >= since_ms) {
+    for record in contents
+        .records
+        .into_iter()
+        .filter(|record| record.time_ms >= since_ms && segment::decision_in(record).is_none())
+    {
         bytes += FRAME_HEADER_BYTES + record.ciphertext.len();
         message.push(record);
         if bytes >= MESSAGE_BYTES {

@@ -6,13 +6,17 @@
 use super::manifest::Manifest;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use crc32c::crc32c;
-use mux_proto::mux::proxy::v1::SealedRecord;
+use mux_proto::mux::proxy::v1::{Decision, SealedRecord};
+use prost::Message as _;
 
 /// The file type and the format's version.
 pub(super) const HEADER: &[u8] = b"MUXJSEG\x01";
 
 pub(crate) const RECORD_BYTES_MAX: usize = 1 << 20;
 pub(super) const FRAME_HEADER_BYTES: usize = 21;
+
+/// The start of a record that is not sealed, and has a [`Decision`].
+const DECISION: &[u8] = b"MUXJDEC\x01";
 
 const RECORD: u8 = b'R';
 const CURSOR: u8 = b'C';
@@ -27,6 +31,15 @@ pub(super) fn number_of(name: &str) -> Option<u64> {
 
 pub(super) fn put_record(out: &mut Vec<u8>, record: &SealedRecord) {
     put_frame(out, RECORD, record.time_ms, &record.ciphertext);
+}
+
+/// Wraps a decision as a record. Its log time is 0, which is before the start of every backup.
+pub(super) fn record_of(decision: &Decision) -> SealedRecord {
+    SealedRecord { time_ms: 0, ciphertext: [DECISION, &decision.encode_to_vec()].concat().into() }
+}
+
+pub(super) fn decision_in(record: &SealedRecord) -> Option<Decision> {
+    Decision::decode(record.ciphertext.strip_prefix(DECISION).filter(|_| record.time_ms == 0)?).ok()
 }
 
 pub(super) fn put_cursor(out: &mut Vec<u8>, cursor: &[u8]) {

@@ -53,7 +53,7 @@ impl TestJournal {
     /// Returns how many milliseconds the settle waited.
     async fn settle(&self, receipt: Option<SealedRecord>) -> u128 {
         let (started, (sent, is_sent)) = (Instant::now(), oneshot::channel());
-        self.journal.settle(receipt, move || sent.send(started.elapsed()).unwrap());
+        self.journal.settle(receipt, None, move || sent.send(started.elapsed()).unwrap());
         is_sent.await.unwrap().as_millis()
     }
 

@@ -116,9 +116,14 @@ impl HtlcRouter {
 
     pub(super) fn show(&mut self, replica: ClientId, key: HtlcId) {
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
+        if let Some(withheld) = &mut self.decisions.withheld {
+            withheld.insert(key);
+            return;
+        }
         if let HtlcStage::Cluster { is_unseen } = &mut htlc.stage {
             *is_unseen = false;
         }
-        self.outputs.push(RouterOutput::Deliver(replica, Arc::clone(&htlc.request)));
+        let request = Arc::clone(&htlc.request);
+        self.outputs.push(RouterOutput::Deliver(replica, self.marked(key, request)));
     }
 }

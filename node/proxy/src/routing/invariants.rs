@@ -22,7 +22,7 @@ impl HtlcRouter {
         match &htlc.stage {
             HtlcStage::Cluster { is_unseen } => {
                 let is_ours = self.has_cluster && is_virtual_scid(htlc.request.outgoing_requested_chan_id);
-                is_ours && !(*is_unseen && self.served().is_some())
+                is_ours && !(*is_unseen && self.served().is_some() && self.decisions.withheld.is_none())
             }
             HtlcStage::Unverified | HtlcStage::Queued(_) => !htlc.is_on_chain,
             HtlcStage::Interceptors(chain) => {

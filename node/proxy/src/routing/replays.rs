@@ -64,7 +64,8 @@ impl HtlcRouter {
             }
             HtlcStage::Interceptors(_) | HtlcStage::Queued(_) => false,
         };
-        let is_needed = !self.list_query.is_first_over || self.htlcs.iter().any(waits);
+        let is_needed =
+            !self.list_query.is_first_over || self.decisions.need_list() || self.htlcs.iter().any(waits);
         if is_needed {
             self.begin_list_query(now);
         }
@@ -124,6 +125,7 @@ impl HtlcRouter {
         });
         self.tracker.answered(listing.clone(), pending);
         self.recheck_unseen(asked);
+        self.check_decisions(asked, listing);
         // These HTLCs are no longer pending, so do not respond to them. LND holds each stale request until its
         // auto-fail height, and a response could stop LND from replaying another HTLC of the same channel.
         for key in gone {

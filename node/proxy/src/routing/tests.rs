@@ -1,4 +1,5 @@
 mod counterparties;
+mod decisions;
 mod firewall;
 
 use super::*;

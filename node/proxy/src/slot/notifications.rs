@@ -1,6 +1,7 @@
 use super::PERMISSION_RETRY;
 use super::retries::RETRY;
 use crate::channel_feed::{ChannelFeed, Publisher};
+use crate::health::ProxyHealth;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
 use mux_proto::lnrpc::{Channel, ChannelEventUpdate};
 use mux_proto::routerrpc::HtlcEvent;
@@ -31,6 +32,8 @@ pub(super) enum LndNotification {
     /// LND accepted the subscription to HTLC events (`true`), or refused the macaroon for it.
     Subscribed(bool),
     Resolved(Resolved),
+    /// An incoming HTLC is irrevocably resolved off chain.
+    Final(HtlcId),
     Committed(u64, Commitment),
     /// LND runs without `--requireinterceptor`.
     NotRequired,
@@ -108,6 +111,21 @@ pub(super) async fn follow(
     tokio::join!(blocks, macaroon, lists, channels, htlcs, report_missing_flags(&client, &notifications));
 }
 
+/// Reports whether the macaroon permits the protective force-close, until it does. `health` is `None` if none is needed.
+pub(super) async fn check_close_permissions(client: LndClient, health: Option<ProxyHealth>) {
+    let Some(health) = health.filter(|_| !client.kind().properties().closes_for_settled) else { return };
+    while !(client.may_close_channels().await && client.may_store_preimages().await) {
+        if !health.set_cannot_close(true) {
+            tracing::warn!(
+                "without a replica, the proxy cannot force-close a channel for a settled HTLC: run `muxd setup` again, or add \
+                 uri:/lnrpc.Lightning/CloseChannel and uri:/lnrpc.Lightning/AddInvoice to lnd.macaroon"
+            );
+        }
+        sleep(6 * PERMISSION_RETRY).await;
+    }
+    health.set_cannot_close(false);
+}
+
 async fn follow_channels(
     client: &LndClient,
     feed: &ChannelFeed,
@@ -150,7 +168,11 @@ async fn follow_htlcs(client: &LndClient, notifications: &mpsc::Sender<LndNotifi
                 let _ = notifications.send(LndNotification::Subscribed(true)).await;
                 while let Ok(Some(event)) = events.message().await {
                     if let Some(resolved) = resolution_in(&event) {
+                        let id = resolved.id;
                         let _ = notifications.send(LndNotification::Resolved(resolved)).await;
+                        if matches!(event.event, Some(Event::FinalHtlcEvent(end)) if end.offchain) {
+                            let _ = notifications.send(LndNotification::Final(id)).await;
+                        }
                     }
                 }
             }

@@ -3,22 +3,25 @@
 //!
 //! The task never waits for a client, because LND stops all forwarding while its interceptor does not read.
 
-use super::notifications::{LndNotification, follow};
+use super::decisions::is_settle;
+use super::notifications::{LndNotification, check_close_permissions, follow};
 use super::retries::{InterceptorSlotBackoff, RETRY, connect};
 use super::{
     ClientMessage, ClientSession, CloseReason, EVENTS_MAX, InterceptorSlotStatus, LACKS_EVENTS,
-    QUEUED_HTLCS_MAX, SlotTaskEvent, lnd_unavailable,
+    QUEUED_HTLCS_MAX, SettleRecords, SlotTaskEvent, lnd_unavailable,
 };
 use crate::channel_feed::ChannelFeed;
 use crate::fence::{Caller, Fence};
-use crate::journal::Journals;
+use crate::journal::{Journal, Journals};
 use crate::routing::{ClientId, ClientRole, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
+use futures::future::join;
 use muxd_common::task;
 use muxd_firewall::Firewall;
 use muxd_front_node::stream::{AnswerSender, Stream, StreamItem};
 use muxd_front_node::{LndClient, LndError, LocalLnd, LoggedErrors, Refusal};
+use muxd_lightning::htlc::Resolution;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +60,8 @@ pub(super) struct SlotTask {
     pub(super) callers: BTreeMap<ClientId, Caller>,
     /// The number of the cluster's clients that was last reported to the journal.
     pub(super) attached_replicas: usize,
+    /// The [`Journal::revision`] at which the journal last got all decisions.
+    pub(super) journal_revision: Option<(u64, u64)>,
 }
 
 /// A connection to LND, with its interceptor stream (open or being opened) and its notifications.
@@ -146,13 +151,7 @@ impl SlotTask {
                     None => return,
                 },
                 Ok(()) = fence_changed.changed() => self.apply_fence(),
-                _ = tick.tick() => {
-                    let now = self.now();
-                    self.router.tick(now);
-                    self.metrics.update_gauges(&self.router, now);
-                    self.settle();
-                    self.ask_for_list(up.as_ref());
-                }
+                _ = tick.tick() => self.tick(up.as_ref()),
             }
             self.send(up.as_ref().map(|up| &up.stream.answers));
             if mux_machine::invariants::are_enabled() {
@@ -177,8 +176,23 @@ impl SlotTask {
         );
     }
 
-    fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Duration {
         self.epoch + self.began.elapsed()
+    }
+
+    pub(super) fn journal(&self) -> Option<Arc<Journal>> {
+        self.journals.as_ref().map(|journals| Arc::clone(&journals.receipts))
+    }
+
+    fn tick(&mut self, up: Option<&LndConnection>) {
+        let now = self.now();
+        self.router.tick(now);
+        self.metrics.update_gauges(&self.router, now);
+        self.settle();
+        self.ask_for_list(up);
+        self.rewrite_decisions();
+        // Only the holder of the slot gets the HTLC from the chain.
+        up.filter(|up| up.stream.held).into_iter().for_each(|up| self.close_endangered_channels(&up.client));
     }
 
     /// Requests the interceptor slot on a new connection. The subscriptions start only after the slot is held.
@@ -186,8 +200,14 @@ impl SlotTask {
         self.router.set_backend(client.kind().properties());
         let (sender, notifications) = mpsc::channel(EVENTS_MAX);
         let ask = Arc::new(Notify::new());
-        let follower =
-            Box::pin(follow(client.clone(), lnd, sender, Arc::clone(&ask), self.channel_feed.clone()));
+        let (following, may_close) = (
+            follow(client.clone(), lnd, sender, Arc::clone(&ask), self.channel_feed.clone()),
+            check_close_permissions(
+                client.clone(),
+                self.journals.as_ref().map(|_| self.metrics.health.clone()),
+            ),
+        );
+        let follower = join(Box::pin(following), Box::pin(may_close));
         let slot_held = Arc::new(Notify::new());
         let slot_acquired = Arc::clone(&slot_held);
         let (open, closed) = oneshot::channel();
@@ -214,6 +234,7 @@ impl SlotTask {
             ProxyMetrics::lnd_waiting(false);
             self.settles_since = Some(Instant::now());
             up.stream.held = true;
+            self.router.stream_began(self.now());
             up.slot_held.notify_one();
             self.status_sender.send_replace(InterceptorSlotStatus::Held);
         }
@@ -317,6 +338,7 @@ impl SlotTask {
             LndNotification::Resolved(event) => {
                 self.router.with_firewall(now, |firewall| firewall.resolve(now, event))
             }
+            LndNotification::Final(key) => self.router.forget(key),
             LndNotification::Committed(chan_id, commitment) => {
                 self.router.committed(now, chan_id, &commitment)
             }
@@ -346,30 +368,16 @@ impl SlotTask {
                 // If the client has already disconnected, dropping the session detaches it.
                 let _ = reply.send(session);
             }
-            SlotTaskEvent::Answered(client, answer, receipt, came) => {
-                let is_fenced =
-                    self.callers.get(&client).is_some_and(|caller| self.fence.admit(*caller).is_err());
-                if is_fenced {
-                    self.apply_fence();
-                }
-                self.router.answered(now, client, answer);
-                // The router has finished with the HTLC, so the settle no longer depends on its client. It is bound to
-                // the current stream, because LND replays the HTLC on the next one.
-                if let (Some(Journals { receipts: journal, .. }), Some(answers)) = (&self.journals, answers)
-                    && self.router.is_of_cluster(client)
-                    && let Some(settle) = self.router.take_settle()
-                {
-                    let answers = answers.clone();
-                    if is_fenced {
-                        journal.note_fenced_settle();
-                    }
-                    journal.settle(receipt, move || {
-                        ProxyMetrics::answered(&settle.action);
-                        answers.send(settle);
-                    });
-                }
+            SlotTaskEvent::Answered(client, answer, records, came) => {
+                self.answered(client, answer, records, answers);
                 ProxyMetrics::record_latency(came);
             }
+            SlotTaskEvent::HandOver(caller, request, reply) => self.hand_over(caller, request, reply),
+            SlotTaskEvent::Loaded(decisions) => {
+                self.router.loaded(now, decisions);
+                self.journal_revision = None;
+            }
+            SlotTaskEvent::CloseEnded(chan_id, resolved) => self.router.end_close(now, chan_id, &resolved),
             SlotTaskEvent::Claimed { client, at, writes_receipts } => {
                 self.router.claimed(client, at);
                 self.channel_feed.note_takeover();
@@ -388,6 +396,36 @@ impl SlotTask {
         }
     }
 
+    fn answered(
+        &mut self,
+        client: ClientId,
+        answer: Result<Resolution, Status>,
+        (receipt, decision): SettleRecords,
+        answers: Option<&AnswerSender>,
+    ) {
+        let is_fenced = self.callers.get(&client).is_some_and(|caller| self.fence.admit(*caller).is_err());
+        if is_fenced {
+            self.apply_fence();
+        }
+        self.router.answered(self.now(), client, answer);
+        // The router has finished with the HTLC, so the settle no longer depends on its client. It is bound to the current
+        // stream, because LND replays the HTLC on the next one.
+        if let (Some(journal), Some(answers)) = (self.journal(), answers.cloned())
+            && self.router.is_of_cluster(client)
+            && let Some(settle) = self.router.take_settle()
+        {
+            if is_fenced {
+                journal.note_fenced_settle();
+            }
+            let decision = decision.filter(|one| is_settle(one) && receipt.is_some() && !is_fenced);
+            let decision = decision.filter(|one| self.router.keep(self.now(), one.clone(), false));
+            journal.settle(receipt, decision, move || {
+                ProxyMetrics::answered(&settle.action);
+                answers.send(settle);
+            });
+        }
+    }
+
     fn left(&mut self, client: ClientId) {
         self.channel_feed.note_takeover();
         self.clients.remove(&client);
@@ -397,6 +435,7 @@ impl SlotTask {
 
     /// Sends the router's pending outputs without blocking.
     fn send(&mut self, answers: Option<&AnswerSender>) {
+        self.send_durable_responses(answers);
         loop {
             let outputs = self.router.take_outputs();
             if outputs.is_empty() {
@@ -497,6 +536,7 @@ mod tests {
             fence: Fence::load(Arc::new(crate::MemoryJournalDisk::default())),
             callers: BTreeMap::new(),
             attached_replicas: 0,
+            journal_revision: None,
         }
     }
 

@@ -1,7 +1,9 @@
 use crate::config::Security;
 use crate::definition::LocalDefinition;
-use mux_raft::types::{BlockHeight, ReplicaId};
+use mux_raft::machine::State;
+use mux_raft::types::{BlockHeight, CircuitKey, ReplicaId};
 use muxd_front_node::FrontNodeConfig;
+use muxd_front_node::deltas::{RESCUE_MARGIN_MIN, RESCUE_MARGIN_WIDE};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -90,15 +92,23 @@ impl Default for LinkTiming {
 #[derive(Clone, Copy, Debug)]
 pub struct RescueConfig {
     /// Number of blocks before `incoming_expiry - 16` at which the alarm is raised (16 is LND's own broadcast delta).
-    /// Values below the default are treated as the default.
+    /// Lower values count as 8. The default, 8, stands for 22 once the cluster's `margin_blocks` is at least 18.
     pub margin_blocks: BlockHeight,
     /// Whether to force-close the channel in addition to raising the alarm, if the macaroon permits it.
     pub force_close: bool,
 }
 
+impl RescueConfig {
+    /// Returns the margin that a value of `margin_blocks` stands for. `muxd init` has always written the default into the file.
+    pub(super) fn margin(configured: BlockHeight, state: &State, key: &CircuitKey) -> BlockHeight {
+        let is_wide = configured == RESCUE_MARGIN_MIN && state.has_wide_margin(key);
+        if is_wide { RESCUE_MARGIN_WIDE } else { configured.max(RESCUE_MARGIN_MIN) }
+    }
+}
+
 impl Default for RescueConfig {
     fn default() -> Self {
-        Self { margin_blocks: muxd_front_node::deltas::RESCUE_MARGIN_MIN, force_close: true }
+        Self { margin_blocks: RESCUE_MARGIN_MIN, force_close: true }
     }
 }
 

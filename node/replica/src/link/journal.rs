@@ -5,10 +5,12 @@
 //!   is in a journal.
 //! * `writer` adds the later changes, and `restore_check` checks the node once after a restore.
 //! * `cursor` is the writer's position. `heads` shows whether the proxy has newer data than the cluster.
+//! * `decisions` gives the proxies the decided settles.
 //! * `log_copy` copies the Raft log to the proxy, and `fence` shows it the cluster's generation.
 //! * `late_receipts` reads what a restore could not, and `proof` shows that a journal's downtime hides nothing.
 
 mod cursor;
+mod decisions;
 mod fence;
 mod gaps;
 mod heads;
@@ -19,6 +21,7 @@ mod restore_check;
 mod writer;
 
 pub use cursor::{lacked_event_ms, tail_ms};
+pub(super) use decisions::DecisionSource;
 pub use fence::FenceView;
 pub(super) use fence::{FenceVerdicts, follow_fence, generation_source};
 pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};

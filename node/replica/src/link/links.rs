@@ -1,5 +1,5 @@
 use super::assign;
-use super::journal::{FenceVerdicts, FenceView, excuse_late_copies};
+use super::journal::{DecisionSource, FenceVerdicts, FenceView, ReceiptSource, excuse_late_copies};
 use super::node_locks::NodeLocks;
 use super::refusals::{RecentRefusals, RefusedHtlc};
 use super::start_check::confirm_state;
@@ -69,6 +69,7 @@ struct RunningLink {
     front: FrontNodeConfig,
     status: Arc<RwLock<LinkStatus>>,
     connection: CurrentConnection,
+    decisions: DecisionSource,
     refusals: RecentRefusals,
     stop: CancellationToken,
 }
@@ -215,9 +216,20 @@ impl Links {
         let status = Arc::new(RwLock::new(LinkStatus::new(front.node, &front.alias)));
         let (connection, stop) = (CurrentConnection::default(), self.stop.child_token());
         let refusals = RecentRefusals::default();
+        let receipts = ReceiptSource {
+            node: front.node,
+            key: shared.screener.journal_key(),
+            consensus: Arc::clone(&shared.consensus),
+            blocking: shared.wiring.blocking.clone(),
+            compared: watch::Sender::new(None),
+            can_bypass: front.endpoints.len() > 1,
+            verdicts: shared.verdicts.clone(),
+        };
+        let decisions =
+            DecisionSource { receipts, screener: Arc::clone(&shared.screener), rescue: shared.config.rescue };
         let parts = SupervisorContext {
             refusals: refusals.clone(),
-            verdicts: shared.verdicts.clone(),
+            decisions: decisions.clone(),
             front: front.clone(),
             config: Arc::clone(&shared.config),
             consensus: Arc::clone(&shared.consensus),
@@ -234,7 +246,7 @@ impl Links {
                 Supervisor::run(parts, lock).await;
             }
         });
-        RunningLink { front, status, connection, refusals, stop }
+        RunningLink { front, status, connection, decisions, refusals, stop }
     }
 
     /// Returns this replica's view of every front node.
@@ -296,19 +308,29 @@ impl Links {
         self.verdicts.node_of_other_cluster()
     }
 
-    /// Returns once a front node has confirmed that it serves this cluster. A node without a fence serves every cluster.
+    /// Returns once a front node has confirmed that it serves this cluster, and its proxy has the invoice's decision on disk. A
+    /// node without a fence serves every cluster.
     ///
     /// The proxy then refuses a takeover for some seconds.
     #[doc(hidden)]
-    pub async fn await_unfenced(&self, node: NodePubkey, log_time_ms: LogTimeMs) {
+    pub async fn confirm_settle(&self, node: NodePubkey, hash: PaymentHash, log_time_ms: LogTimeMs) {
         loop {
-            let client =
-                self.running.read().get(&node).and_then(|link| link.connection.view(&link.front).client);
-            if let Some(client) = client {
+            let parts = |link: &RunningLink| {
+                Some((link.connection.view(&link.front).client?, link.decisions.clone()))
+            };
+            let link = self.running.read().get(&node).and_then(parts);
+            if let Some((client, decisions)) = link {
                 let request = CheckFenceRequest { log_time_ms, has_settled: true, ..Default::default() };
-                if let Ok(Ok(status)) = run_to_end(async move { client.check_fence(request).await }).await
-                    && status.is_none_or(|status| status.verdict() == Verdict::Current)
-                {
+                let confirm = async move {
+                    let Some(fence) = client.check_fence(request).await.ok()? else { return Some(true) };
+                    let is_current = fence.verdict() == Verdict::Current;
+                    Some(
+                        is_current
+                            && !(fence.keeps_decisions
+                                && decisions.hand_over_invoice(&client, hash).await.ok()?.is_volatile),
+                    )
+                };
+                if matches!(run_to_end(Box::pin(confirm)).await, Ok(Some(true))) {
                     return;
                 }
             }

@@ -11,7 +11,7 @@
 //! * `channel_lists` publishes and reports what LND lists about its channels.
 //! * `link_metrics` records the metrics.
 
-mod answers;
+pub(super) mod answers;
 mod channel_lists;
 mod handover;
 mod jobs;
@@ -27,7 +27,7 @@ use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
 use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
-use super::journal::{Comparison, FenceVerdicts, ReceiptSource, generation_source};
+use super::journal::{Comparison, DecisionSource, generation_source};
 use super::lnd_calls::finals::HtlcUpdate;
 use super::lnd_calls::resolution_tasks::ResolutionTasks;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
@@ -115,7 +115,7 @@ pub(super) struct SupervisorContext {
     pub(super) status: Arc<RwLock<LinkStatus>>,
     pub(super) connection: CurrentConnection,
     pub(super) refusals: RecentRefusals,
-    pub(super) verdicts: FenceVerdicts,
+    pub(super) decisions: DecisionSource,
     pub(super) draining: state_watch::Receiver<bool>,
     pub(super) stop: CancellationToken,
 }
@@ -191,15 +191,7 @@ impl Supervisor {
             listing: None,
             discounts: Default::default(),
             permission_checks: Default::default(),
-            receipts: ReceiptSource {
-                node: parts.front.node,
-                key: parts.screener.journal_key(),
-                consensus: Arc::clone(&parts.consensus),
-                blocking: parts.wiring.blocking.clone(),
-                compared: state_watch::Sender::new(None),
-                can_bypass: parts.front.endpoints.len() > 1,
-                verdicts: parts.verdicts.clone(),
-            },
+            decisions: parts.decisions.clone(),
         };
         let mut supervisor = Self {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
@@ -254,10 +246,16 @@ impl Supervisor {
         let config = Arc::clone(&self.parts.config);
         let NodeWiring { lnd, met, .. } = &self.parts.wiring;
         let dialer = Dialer::new(self.parts.front.clone(), &config.network, Arc::clone(lnd), met.clone())
-            .with_generation(generation_source(&self.jobs.receipts));
+            .with_generation(generation_source(&self.jobs.decisions.receipts));
         let clock = Arc::clone(&self.parts.wiring.clock);
+        let (decisions, results) = (self.jobs.decisions.clone(), self.jobs.events.clone());
         let _watcher = AbortOnDropHandle::new(task::spawn(async move {
-            watch::watch(dialer, &config.timing, (&config.network, clock), updates_to).await;
+            // The proxy repeats a report that finds the queue full.
+            let report = |htlc| drop(results.try_send(JobResult::SettledOnChain(htlc)));
+            tokio::join!(
+                watch::watch(&dialer, &config.timing, (&config.network, clock), updates_to),
+                decisions.keep_handed_over(&dialer, &report)
+            );
         }));
         let stop = self.parts.stop.clone();
         let mut applied = self.parts.consensus.state().watch();
@@ -354,6 +352,9 @@ impl Supervisor {
                 self.with_core(|core, state, now| core.screened(done, state, now));
             }
             JobResult::ForceCloseEnded { chan_id } => self.force_close_ended(chan_id),
+            JobResult::SettledOnChain(htlc) => {
+                self.with_core(|core, state, now| core.went_on_chain(htlc, state, now))
+            }
             JobResult::MayClose(permitted) => {
                 if self.core.closing_permitted(permitted) && !permitted {
                     rescue::warn_cannot_close(&self.parts.front.alias);
@@ -436,8 +437,11 @@ impl Supervisor {
     fn connected(&mut self, client: LndClient, is_checked: bool) {
         self.parts.status.write().endpoint = Some(client.endpoint().to_owned());
         tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
-        self.compared =
-            self.parts.connection.connected(client.clone(), &self.parts.front, self.jobs.receipts.clone());
+        self.compared = self.parts.connection.connected(
+            client.clone(),
+            &self.parts.front,
+            self.jobs.decisions.receipts.clone(),
+        );
         self.core.backend = client.kind().properties();
         self.metrics.kind(client.kind());
         self.client = Some(client);

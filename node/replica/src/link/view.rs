@@ -8,6 +8,7 @@ use super::reach::{ChannelList, ListedChannel, Reach};
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_common::task;
+use muxd_front_node::gate::{CLN_PREFIX, cannot_hold_blinded};
 use muxd_front_node::{FrontNodeConfig, LndClient, LndError, NodeKind, Outage};
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -204,9 +205,11 @@ impl CurrentConnection {
     }
 
     pub(super) fn note_info(&self, info: &GetInfoResponse) {
-        // The proxy lists no features for Core Lightning, which always forwards blinded HTLCs.
+        // The proxy lists no features for Core Lightning.
         *self.refuses_blinded.write() =
-            !info.features.is_empty() && !ROUTE_BLINDING.iter().any(|bit| info.features.contains_key(bit));
+            info.version.strip_prefix(CLN_PREFIX).is_some_and(cannot_hold_blinded)
+                || (!info.features.is_empty()
+                    && !ROUTE_BLINDING.iter().any(|bit| info.features.contains_key(bit)));
         self.version.write().clone_from(&info.version);
         self.connection.write().iter_mut().for_each(|connection| connection.info_at = Instant::now());
     }

@@ -356,6 +356,7 @@ impl State {
             },
             Command::DiskSpace(command) => self.execute_disk_space(command),
             Command::Clock(command) => self.execute_clock(command),
+            Command::WidenMargin => self.widen_margin(),
             Command::Definition(command) => self.execute_definition(step, command),
             Command::Extended(_) => invalid("a command has two extensions"),
         }
@@ -411,6 +412,7 @@ impl State {
             | Command::Application(_)
             | Command::DiskSpace(_)
             | Command::Clock(_)
+            | Command::WidenMargin
             | Command::Definition(_)
             | Command::Extended(_)
             | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,

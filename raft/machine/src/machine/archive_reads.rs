@@ -77,9 +77,7 @@ pub(super) fn recall(
         }
         Command::SettleInvoice { hash, .. }
         | Command::CancelInvoice { hash, .. }
-        | Command::DeleteInvoice { hash } => {
-            recall.invoice(hash)?;
-        }
+        | Command::DeleteInvoice { hash } => recall.invoice(hash)?,
         Command::Sending(command) => {
             if let Some(new) = command.new_payment() {
                 recall.payment(new)?;
@@ -119,6 +117,7 @@ pub(super) fn recall(
         | Command::Application(_)
         | Command::DiskSpace(_)
         | Command::Clock(_)
+        | Command::WidenMargin
         | Command::Definition(_)
         | Command::Extended(_)
         | Command::RemoveDeadLetter { .. } => {}

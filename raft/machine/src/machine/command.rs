@@ -336,6 +336,8 @@ pub enum Command {
     Extended(Box<ExtendedCommand>),
     /// Changes the cluster's definition. Requires feature level 13.
     Definition(Box<DefinitionCommand>),
+    /// Raises `margin_blocks` from its first default, once, if every invoice stays payable. Requires feature level 14.
+    WidenMargin,
 }
 
 /// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB

@@ -27,7 +27,7 @@ use super::pruning::PruningProgress;
 use super::recovery::{IssuerHistory, Lineage};
 use super::refusals::{Refusals, RefusedHtlc};
 use super::shares::Shares;
-use crate::types::{ApplicationId, Msat, PaymentHash};
+use crate::types::{ApplicationId, CircuitKey, Msat, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -78,6 +78,7 @@ tagged_struct! {
         60 => pub(super) term_ids: TermIds,
         62 => pub(super) unexplained: BTreeSet<PaymentHash>,
         64 => pub(super) issuers: IssuerHistory,
+        66 => pub(super) before_wide_margin: Option<BTreeSet<CircuitKey>>,
     }
 }
 

@@ -53,6 +53,9 @@ pub const UNCONFIRMED_AFTER_BLOCKS: BlockHeight = 144;
 /// The number of blocks after an HTLC's expiry for which its fail decision is kept.
 pub const FAIL_KEPT_BLOCKS: BlockHeight = 6;
 
+/// The value of `margin_blocks` that leaves a late settle as many blocks as LND's own invoices have.
+pub const WIDE_MARGIN_BLOCKS: BlockHeight = 18;
+
 /// The number of blocks by which `incoming_expiry` must exceed `height + LND_INTERCEPT_DELTA + margin_blocks` for an
 /// HTLC to be accepted.
 pub const ACCEPT_SLACK_BLOCKS: BlockHeight = 6;

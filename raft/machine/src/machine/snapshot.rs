@@ -129,6 +129,7 @@ impl State {
             credential_key: self.credential_key,
             ledger: self.ledger.clone(),
             term_ids: self.term_ids.clone(),
+            before_wide_margin: self.before_wide_margin.clone(),
             unexplained: self.recovery.unexplained.clone(),
             issuers: self.recovery.issuers.clone(),
         }
@@ -148,13 +149,14 @@ impl State {
             term_ids,
             unexplained,
             issuers,
+            before_wide_margin,
         } = extension;
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
         self.refusals = refusals;
         self.recovery.lineage = lineage;
         self.definition = definition;
         self.credential_key = credential_key;
-        self.ledger = ledger;
+        (self.ledger, self.before_wide_margin) = (ledger, before_wide_margin);
         (self.term_ids, self.recovery.unexplained, self.recovery.issuers) = (term_ids, unexplained, issuers);
     }
 
@@ -191,6 +193,7 @@ impl State {
             credential_key: self.credential_key,
             ledger: self.ledger.clone(),
             term_ids: self.term_ids.clone(),
+            before_wide_margin: self.before_wide_margin.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }

@@ -124,6 +124,8 @@ pub struct State {
     pub(super) ledger: Ledger,
     /// The ids of the latest terms, from feature level 14 on.
     pub(super) term_ids: TermIds,
+    /// The HTLCs that were pending when [`super::Command::WidenMargin`] was applied, with or without an effect.
+    pub(super) before_wide_margin: Option<BTreeSet<CircuitKey>>,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

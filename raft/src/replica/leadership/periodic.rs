@@ -74,9 +74,12 @@ async fn tick(proposer: &Proposer) {
         };
         // One tick processes everything that became due since the previous tick, unless the backlog is large.
         let is_due = last.elapsed() >= TICK_EVERY && proposer.local.cell.read(State::has_backlog);
-        if is_behind || is_due || proposer.local.time.idle_for(term, TICK_EVERY) {
+        let widens = proposer.local.cell.read(State::awaits_wide_margin);
+        if is_behind || is_due || widens || proposer.local.time.idle_for(term, TICK_EVERY) {
             let deadline = Instant::now() + proposer.local.timing.propose;
-            let attempt = proposer.propose_here(&Command::Tick, None, deadline).await;
+            let attempt = proposer
+                .propose_here(&if widens { Command::WidenMargin } else { Command::Tick }, None, deadline)
+                .await;
             tracing::trace!(?attempt, "proposed a Tick command to advance log time");
             last = Instant::now();
             is_behind = proposer.local.cell.read(State::has_backlog);

@@ -81,6 +81,8 @@ impl FaultPlan {
             Some(Lost)
         } else if Disaster::delays_journal(seed) {
             Some(Unreachable)
+        } else if Disaster::outlasts_expiry(seed) {
+            None
         } else if Disaster::rolls_back(seed) {
             enabled.extend((rng.random() && !lnds[0].is_cln()).then_some(Fault::WipeProxy));
             None

@@ -127,8 +127,8 @@ mod slow {
 
         world.step("the replicas restart while the proxies do not respond");
         world.assert_suspended(&lost).await;
-        world.cluster.kill_replicas().await.unwrap();
         world.cluster.lnds.iter_mut().for_each(|lnd| lnd.proxy.as_mut().unwrap().pause().unwrap());
+        world.cluster.kill_replicas().await.unwrap();
         world.cluster.start_replicas().unwrap();
         world.assert_suspended(&lost).await;
         world.cluster.lnds.iter_mut().for_each(|lnd| lnd.proxy.as_mut().unwrap().resume());
@@ -189,6 +189,10 @@ mod slow {
             })
             .await;
             let (paid, before) = (world.invoice(AMOUNT_MSAT).await, world.covering_backup().await);
+            let files: Vec<_> =
+                world.cluster.replicas.iter().map(|one| one.dir.join("data/suspension")).collect();
+            let knows = || async { files.iter().all(|file| file.exists()).then_some(()) };
+            wait_until("every replica knows that a proxy has a head", knows).await;
             world.cluster.copy_volumes().unwrap();
             world.cluster.wait_ready(SOON).await.unwrap();
             world.collect(&paid).await;
@@ -198,9 +202,7 @@ mod slow {
             world.cluster.put_back_volumes(&[0, 1, 2]).await.unwrap();
             world.kill_proxies().await;
             // Version 0.9.0 has no such file.
-            for replica in world.cluster.replicas.iter().filter(|_| level.is_some()) {
-                std::fs::remove_file(replica.dir.join("data/suspension")).unwrap();
-            }
+            files.iter().filter(|_| level.is_some()).for_each(|file| std::fs::remove_file(file).unwrap());
             world.cluster.start_replicas().unwrap();
             world.wait_awaiting_proxies(paid.1).await;
             world.cli(0, &["cluster", "resume", "--yes"]).await;
@@ -341,6 +343,7 @@ mod slow {
             EndpointConfig { address: alice.reached.to_string(), tls_cert: alice.tls_cert.clone().into() };
         let proxy = LocalLnd::new(Arc::new(TlsNet), &endpoint, alice.macaroon.clone());
         let proxy = proxy.connect_unchecked().await.unwrap();
+        proxy.require_active().await.unwrap();
         let mut cursor = proxy.update_journal(Default::default()).await.unwrap().unwrap().cursor.to_vec();
         cursor[8] = 1;
         let records = vec![SealedRecord { time_ms: u64::MAX / 2, ciphertext: vec![7; 99].into() }];

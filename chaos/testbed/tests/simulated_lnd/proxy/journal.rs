@@ -38,7 +38,7 @@ async fn settle(proxy: &ProxyProcess, node: &RunningNode, n: u8) -> ReplicaStrea
     let word = Some(sit_request::Word::Answer(answer_to(&replica.next_htlc().await, Settle, n)));
     replica
         .requests
-        .send(SitRequest { word, receipt: Some(receipt(n)), writes_receipts: false })
+        .send(SitRequest { word, receipt: Some(receipt(n)), ..Default::default() })
         .await
         .unwrap();
     replica
@@ -89,6 +89,7 @@ async fn a_link_owner_that_writes_no_receipts_opens_a_gap_before_its_first_settl
         word: Some(sit_request::Word::Claim(at)),
         receipt: None,
         writes_receipts,
+        decision: None,
     };
     for request in [claim(0, false), claim(7, true)] {
         replica.requests.send(request).await.unwrap();
@@ -97,7 +98,7 @@ async fn a_link_owner_that_writes_no_receipts_opens_a_gap_before_its_first_settl
     let word = Some(sit_request::Word::Answer(answer_to(&replica.next_htlc().await, Settle, 1)));
     replica
         .requests
-        .send(SitRequest { word, receipt: Some(receipt(1)), writes_receipts: false })
+        .send(SitRequest { word, receipt: Some(receipt(1)), ..Default::default() })
         .await
         .unwrap();
     wait(&node, |state| state.last_outcome_seq == 1).await;

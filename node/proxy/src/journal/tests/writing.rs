@@ -49,7 +49,7 @@ async fn proxy_downtime_is_recorded_as_a_gap_unless_it_is_as_short_as_a_restart(
 async fn a_closed_journal_does_not_release_a_settle_to_the_node() {
     let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
     proxy.journal.close().await;
-    proxy.journal.settle(Some(record(10)), || panic!("the settle has no receipt"));
+    proxy.journal.settle(Some(record(10)), None, || panic!("the settle has no receipt"));
     assert_eq!(proxy.after_power_cut(&disk).await.gaps().await, [(Kind::Crashed, 0), (Kind::SlotNotHeld, 0)]);
 }
 
@@ -132,4 +132,21 @@ async fn the_cursor_does_not_pass_records_that_a_failed_sync_lost() {
     proxy.recovered().await;
     assert_eq!(proxy.write(11).await.cursor, "");
     assert_eq!(proxy.write(10).await.cursor, "10");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_decision_shares_the_sync_of_its_receipt_survives_a_power_cut_and_reaches_no_reader() {
+    let (test, disk) = TestJournal::in_use(Limits::default()).await;
+    let decision =
+        Decision { chan_id: 1, htlc_id: 2, preimage: vec![3; 32].into(), expiry: 4, close_height: 5 };
+    let (started, (sent, is_sent)) = (Instant::now(), oneshot::channel());
+    test.journal
+        .settle(Some(record(7)), Some(decision.clone()), move || sent.send(started.elapsed()).unwrap());
+    assert_eq!(is_sent.await.unwrap().as_millis(), test.settle(Some(record(8))).await);
+    let test = test.after_power_cut(&disk).await;
+    assert_eq!(test.journal.read_decisions().await, std::slice::from_ref(&decision));
+    let segment = test.journal.queue.lock().index().unwrap().current;
+    assert_eq!(reader::read_segment(&disk, &segment, 0).unwrap(), (vec![vec![record(7), record(8)]], false));
+    let stored = format!("4d55584a44454301080110021a20{}20042805", "03".repeat(32));
+    assert_eq!(hex::encode(segment::record_of(&decision).ciphertext), stored);
 }

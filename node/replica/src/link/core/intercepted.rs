@@ -220,6 +220,12 @@ impl LinkCore {
         let may_fail = self.quorum && !entry.on_chain && !entry.proposed;
         let is_late = now.saturating_sub(entry.since) >= UNPROPOSED_MAX_MS && is_lost_log_over(state);
         match &entry.stage {
+            // The state machine fails the proposal, unless the HTLC was accepted through another proxy.
+            HtlcStage::Waiting if entry.request.was_failed_back && !entry.on_chain && !entry.proposed => {
+                if self.ensure_refused(htlc, state) {
+                    self.screen(htlc, state, now);
+                }
+            }
             HtlcStage::Waiting => self.screen(htlc, state, now),
             // The HTLC has left the in-memory state. If its invoice has finished, the archive has the decision.
             HtlcStage::Held if now >= entry.retry_at => {

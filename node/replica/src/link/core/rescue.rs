@@ -1,27 +1,15 @@
-//! The protective force-close: collects decided HTLCs that do not become final off chain.
-//!
-//! An off-chain SETTLE does not make LND defend the HTLC. If the peer stays offline or stops signing, or LND no longer
-//! replays the HTLC, the peer takes the money back. The link owner therefore has the channel force-closed, and settles the
-//! HTLC when LND delivers it from the chain.
+//! Raises the alarms for decided HTLCs that do not become final off chain, and starts [the force-close](muxd_front_node::rescue).
+//! A proxy does the same from its own record, and the second attempt has no effect.
 
 use super::{LinkCore, LinkOutput, MonotonicMs, PendingProposal};
+use crate::link::RescueConfig;
 use mux_raft::machine::command::{HTLCS_PER_ENTRY_MAX, ProposedHtlc};
-use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
+use mux_raft::machine::model::{FinalState, Htlc, Verdict};
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
-use muxd_front_node::deltas::{LND_BROADCAST_DELTA, RESCUE_MARGIN_MIN};
+use mux_raft::types::{BlockHeight, CircuitKey, PaymentHash, PaymentSecret, Preimage};
+use muxd_front_node::rescue::{self, CloseAttempts, DUST_LIMIT, OFF_CHAIN_GRACE_MS};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Grace period before a force-close, if the settle decision comes late and the peer is online to settle off chain.
-const OFF_CHAIN_GRACE_MS: LogTimeMs = 10_000;
-
-/// LND's default dust limit. A smaller HTLC has no on-chain output, so it can only be paid off chain, and a force-close
-/// loses it. On a channel without anchors, the effective limit is higher by the fee of the claim.
-const DUST_LIMIT: Msat = Msat(354_000);
-
-/// The pause between two attempts to force-close a channel at the same block height.
-const CLOSE_RETRY_MS: MonotonicMs = 10_000;
 
 /// The pause between two proposals that report the same on-chain HTLCs.
 const REPORT_RETRY_MS: MonotonicMs = 1_000;
@@ -38,24 +26,9 @@ pub(super) struct RescueState {
     /// because LND does not deliver them again.
     unreported: BTreeMap<CircuitKey, ProposedHtlc>,
     report_at: MonotonicMs,
-    attempts: BTreeMap<u64, CloseAttempt>,
+    attempts: CloseAttempts,
     /// Whether the macaroon lacks the permission for `CloseChannel`.
     forbidden: bool,
-}
-
-/// The last attempt to close a channel. An attempt can have no effect without failing (LND may not list the channel), so
-/// attempts are repeated until the HTLCs are on chain or final.
-#[derive(Clone, Copy, Debug)]
-struct CloseAttempt {
-    height: BlockHeight,
-    /// Time at which the attempt ended, or `None` while it is in flight.
-    ended_at: Option<MonotonicMs>,
-}
-
-impl CloseAttempt {
-    fn may_repeat(self, height: BlockHeight, now: MonotonicMs) -> bool {
-        self.ended_at.is_some_and(|at| height > self.height || now >= at.saturating_add(CLOSE_RETRY_MS))
-    }
 }
 
 /// A decided HTLC that needs a force-close, with the data needed to obtain its preimage.
@@ -126,8 +99,7 @@ impl LinkCore {
             state.unresolved_htlcs(&node).filter(|htlc| self.is_endangered(htlc, height, state)).collect();
         // `endangered` is sorted by circuit key.
         self.rescue.alarmed.retain(|key, _| endangered.binary_search_by(|htlc| htlc.key.cmp(key)).is_ok());
-        self.rescue.attempts.retain(|_, attempt| !attempt.may_repeat(height, now));
-        let mut to_close: BTreeMap<u64, Vec<EndangeredHtlc>> = BTreeMap::new();
+        let mut to_close = Vec::new();
         for htlc in endangered {
             let Htlc { key, hash, incoming_expiry, .. } = *htlc;
             let remedy = self.remedy_for(htlc);
@@ -135,25 +107,25 @@ impl LinkCore {
                 self.outputs.push_back(LinkOutput::Alarm { key, hash, incoming_expiry, height, remedy });
             }
             if remedy == RescueRemedy::Close
-                && !self.rescue.attempts.contains_key(&key.chan_id)
                 && let Some(invoice) = state.invoice(&hash)
             {
                 let (secret, preimage) = (invoice.secret.clone(), invoice.preimage.clone());
                 let htlc = EndangeredHtlc { htlc_id: key.htlc_id, hash, secret, preimage };
-                to_close.entry(key.chan_id).or_default().push(htlc);
+                to_close.push((key.chan_id, htlc));
             }
         }
-        for (chan_id, htlcs) in to_close {
-            self.rescue.attempts.insert(chan_id, CloseAttempt { height, ended_at: None });
+        for (chan_id, htlcs) in self.rescue.attempts.begin(to_close, height, now) {
             self.outputs.push_back(LinkOutput::ForceClose { chan_id, htlcs });
         }
     }
 
     fn is_endangered(&self, htlc: &Htlc, height: BlockHeight, state: &State) -> bool {
-        let margin = self.config.rescue_margin.max(RESCUE_MARGIN_MIN);
-        let margin = if planted(Mutant::ClosesTooLate) { 4 } else { margin };
+        let close_height = rescue::close_height(
+            htlc.incoming_expiry,
+            RescueConfig::margin(self.config.rescue_margin, state, &htlc.key),
+        );
         let blocks_left = htlc.incoming_expiry.saturating_sub(height);
-        if htlc.verdict != Some(Verdict::Settle) || blocks_left > LND_BROADCAST_DELTA.saturating_add(margin) {
+        if htlc.verdict != Some(Verdict::Settle) || height < close_height {
             return false;
         }
         if htlc.final_state == FinalState::Unconfirmed && (htlc.on_chain || blocks_left == 0) {
@@ -170,7 +142,7 @@ impl LinkCore {
         let decided_at_ms = state.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
         // Without a quorum, log time stalls and the decision would look recent forever.
         let is_recent = self.quorum && state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
-        !(is_connected && is_recent && blocks_left > LND_INTERCEPT_DELTA)
+        rescue::is_due((close_height, htlc.incoming_expiry), height, is_connected && is_recent)
     }
 
     fn log_holds_on_chain(&mut self, state: &State) {
@@ -247,9 +219,7 @@ impl LinkCore {
 
     /// Records the end of a force-close attempt, successful or not.
     pub(crate) fn force_close_ended(&mut self, chan_id: u64, now: MonotonicMs) {
-        if let Some(attempt) = self.rescue.attempts.get_mut(&chan_id) {
-            attempt.ended_at = Some(now);
-        }
+        self.rescue.attempts.end(chan_id, now);
     }
 
     /// Records whether the macaroon permits closing channels, and returns whether that changed. The initial assumption

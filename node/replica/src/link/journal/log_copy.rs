@@ -37,7 +37,7 @@ pub(in crate::link) async fn copy_log(source: &ReceiptSource, client: &LndClient
     }
 }
 
-fn owns_link(source: &ReceiptSource) -> bool {
+pub(super) fn owns_link(source: &ReceiptSource) -> bool {
     let me = source.consensus.status().borrow().id;
     source.consensus.state().read(|state| {
         state

@@ -97,7 +97,7 @@ pub(crate) struct InboundLiquidity {
 
 /// Monitors the node and reconnects after every failure, until the receiver of `updates` is dropped.
 pub(crate) async fn watch(
-    dialer: Dialer,
+    dialer: &Dialer,
     timing: &LinkTiming,
     (network, clock): (&str, Arc<dyn Clock>),
     updates: mpsc::Sender<FrontNodeUpdate>,
@@ -109,7 +109,7 @@ pub(crate) async fn watch(
         let error = match dialer.attach().await {
             Ok(attached) => {
                 backoff.reset();
-                Box::pin(watch_connection(attached, (&dialer, &chain), timing, &updates)).await
+                Box::pin(watch_connection(attached, (dialer, &chain), timing, &updates)).await
             }
             Err(error) => error,
         };

@@ -10,7 +10,7 @@ use muxd_lightning::screen::HtlcScreener;
 /// The preimage of a decided HTLC cannot be obtained, because the seed is different or the record is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no valid preimage for a decided HTLC: the seed is different or the invoice record is damaged")]
-pub(super) struct MissingPreimageError;
+pub(in crate::link) struct MissingPreimageError;
 
 /// Builds the resolution. `ResponseAction::Fail` needs slow elliptic-curve operations, so do not build it on an async thread.
 pub(super) fn response(
@@ -33,7 +33,7 @@ pub(super) fn response(
 
 /// Returns the preimage of a decided invoice: the one stored in the Raft log, or else the one derived from its payment
 /// secret.
-pub(super) fn preimage(
+pub(in crate::link) fn preimage(
     hash: &PaymentHash,
     secret: &PaymentSecret,
     stored: Option<&Preimage>,

@@ -3,7 +3,7 @@
 
 use super::answers;
 use crate::link::core::{EndangeredHtlc, HtlcId, HtlcResponse, LookupResult, ScreenResult};
-use crate::link::journal::ReceiptSource;
+use crate::link::journal::DecisionSource;
 use crate::link::lnd_calls::discounts::{DiscountLookups, UnderpaidHtlc};
 use crate::link::lnd_calls::lookup;
 use crate::link::lnd_calls::rescue;
@@ -15,12 +15,12 @@ use mux_raft::fault;
 use mux_raft::machine::Command;
 use mux_raft::machine::model::InvoiceKind;
 use mux_raft::trace;
-use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash, ReplicaId};
+use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, ReplicaId};
 use muxd_common::task;
 use muxd_front_node::BackendProperties;
 use muxd_front_node::LndClient;
 use muxd_front_node::stream::AnswerSender;
-use muxd_lightning::htlc::{HtlcRequest, Resolution};
+use muxd_lightning::htlc::{HtlcAction, HtlcRequest, Resolution};
 use muxd_lightning::screen::Screened;
 use muxd_lightning::screen::{HtlcScreener, RejectCause, ScreenContext};
 use std::sync::Arc;
@@ -77,6 +77,8 @@ pub(super) enum JobResult {
     ForceCloseEnded {
         chan_id: u64,
     },
+    /// A proxy has settled this HTLC on chain.
+    SettledOnChain(HtlcId),
     /// The permission check returned whether the macaroon permits closing channels.
     MayClose(bool),
     /// The catch-up read barrier passed (`true`) or failed.
@@ -109,7 +111,7 @@ pub(super) struct JobSpawner {
     pub(super) listing: Option<AbortOnDropHandle<()>>,
     /// The checks of the current connection and macaroon, which retry until LND responds.
     pub(super) permission_checks: JoinSet<()>,
-    pub(super) receipts: ReceiptSource,
+    pub(super) decisions: DecisionSource,
     pub(super) discounts: DiscountLookups,
 }
 
@@ -117,7 +119,7 @@ impl JobSpawner {
     /// Proposes a command. `htlcs` contains the spans of its HTLCs if tracing is enabled. `proxy` is set if the command
     /// first needs its journal.
     pub(super) fn propose(&self, id: u64, htlcs: &[Span], command: Command, proxy: Option<LndClient>) {
-        let (receipts, events) = (self.receipts.clone(), self.events.clone());
+        let (receipts, events) = (self.decisions.receipts.clone(), self.events.clone());
         let (span, context) = spans::proposal(htlcs);
         let proposing = async move {
             let proposal = async {
@@ -138,16 +140,33 @@ impl JobSpawner {
         task::spawn(trace::scope(context, proposing).instrument(span));
     }
 
-    /// Sends a SETTLE response with the invoice's receipt. Only the replay of a finished payment needs the archive.
-    pub(super) fn settle(&self, hash: PaymentHash, response: Resolution, answers: AnswerSender) {
-        if let Some(receipt) = self.consensus.state().read(|state| state.receipt(&hash)) {
-            return answers.send_with_receipt(response, self.receipts.seal(receipt));
+    /// Sends a SETTLE response with the invoice's receipt and its decision. Only the replay of a finished payment needs the archive.
+    pub(super) fn settle(
+        &self,
+        (hash, request): (PaymentHash, &HtlcRequest),
+        response: Resolution,
+        answers: AnswerSender,
+    ) {
+        let terms = (request.incoming_expiry, Msat(request.incoming_amount_msat));
+        let records = self.consensus.state().read(|state| match &response.action {
+            // LND can report an on-chain HTLC without its channel.
+            HtlcAction::Settle(preimage) if response.id.chan_id != 0 => {
+                Some((state.receipt(&hash)?, self.decisions.decision(state, response.id, terms, preimage)))
+            }
+            _ => None,
+        });
+        if let Some((receipt, decision)) = records {
+            return answers.send_with_receipt(
+                response,
+                self.decisions.receipts.seal(receipt),
+                Some(decision),
+            );
         }
-        let receipts = self.receipts.clone();
+        let receipts = self.decisions.receipts.clone();
         task::spawn(async move {
             // Without a receipt, the proxy records a gap.
             let receipt = receipts.find(hash).await.ok().flatten();
-            answers.send_with_receipt(response, receipt.and_then(|receipt| receipts.seal(receipt)));
+            answers.send_with_receipt(response, receipt.and_then(|receipt| receipts.seal(receipt)), None);
         });
     }
 
@@ -316,9 +335,7 @@ impl JobSpawner {
         };
         let htlcs = htlcs.iter().map(with_preimage).collect();
         task::spawn(async move {
-            if let Err(error) = rescue::force_close(&client, &alias, chan_id, htlcs).await {
-                tracing::error!(front_node = %alias, chan_id, %error, "CRITICAL: the force-close failed");
-            }
+            Box::pin(muxd_front_node::rescue::force_close(&client, &alias, chan_id, htlcs)).await;
             let _ = events.send(JobResult::ForceCloseEnded { chan_id }).await;
         });
     }

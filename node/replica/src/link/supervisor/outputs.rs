@@ -85,7 +85,7 @@ impl Supervisor {
         match answers::response(&answer, &*self.parts.screener) {
             Ok(response) => match answer.action {
                 ResponseAction::Settle { hash, .. } if self.parts.connection.takes_receipts() => {
-                    self.jobs.settle(hash, response, answers);
+                    self.jobs.settle((hash, &answer.request), response, answers);
                 }
                 _ => answers.send(response),
             },

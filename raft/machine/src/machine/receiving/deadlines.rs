@@ -5,8 +5,8 @@
 //! accepted.
 
 use super::{ReceivingHandler, SetView};
-use crate::machine::level;
-use crate::machine::model::{Htlc, Settings};
+use crate::machine::model::{Htlc, Settings, WIDE_MARGIN_BLOCKS};
+use crate::machine::{Reply, State, level};
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey};
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,57 @@ impl PinnedDeadlines {
 impl SetView<'_> {
     pub(in crate::machine) fn htlc_deadline(&self, htlc: &Htlc) -> BlockHeight {
         self.deadlines.of(htlc, &self.core.settings)
+    }
+}
+
+/// The lowest `cltv_delta` with which an invoice from before [`State::widen_margin`] stays payable, and is held as long.
+const WIDE_CLTV_DELTA_MIN: u16 = 31;
+
+impl State {
+    /// Returns whether the leader must propose [`crate::machine::Command::WidenMargin`].
+    #[must_use]
+    pub fn awaits_wide_margin(&self) -> bool {
+        self.feature_level() >= level::WIDE_MARGIN
+            && self.before_wide_margin.is_none()
+            && self.front_nodes().next().is_some()
+            // An HTLC that a restore has yet to learn of was promised the later deadline.
+            && !self.is_reconciling()
+            && self.holds_awaiting_replay().next().is_none()
+    }
+
+    /// Returns whether an HTLC is decided early enough for a wide margin of the protective force-close.
+    #[must_use]
+    pub fn has_wide_margin(&self, key: &CircuitKey) -> bool {
+        self.settings().margin_blocks >= WIDE_MARGIN_BLOCKS
+            && !self.before_wide_margin.as_ref().is_some_and(|keys| keys.contains(key))
+    }
+
+    /// Returns `margin_blocks` if it is lower than recommended, and will not rise by itself.
+    #[must_use]
+    pub fn narrow_margin(&self) -> Option<BlockHeight> {
+        Some(self.settings().margin_blocks)
+            .filter(|margin| self.before_wide_margin.is_some() && *margin < WIDE_MARGIN_BLOCKS)
+    }
+
+    pub(in crate::machine) fn widen_margin(&mut self) -> Reply {
+        let mut policies =
+            self.front_nodes().flat_map(|front| front.former_policies.iter().chain([&front.policy]));
+        let may_widen = policies.all(|policy| policy.cltv_delta >= WIDE_CLTV_DELTA_MIN)
+            && self.settings().margin_blocks == Settings::default().margin_blocks;
+        drop(policies);
+        if self.before_wide_margin.is_some() {
+            return Reply::Done;
+        }
+        let pending = self.core.htlcs.values().filter(|htlc| may_widen && !htlc.final_state.is_final());
+        self.before_wide_margin = Some(pending.map(|htlc| htlc.key).collect());
+        if may_widen {
+            let undecided = self.core.htlcs.values().filter(|htlc| htlc.verdict.is_none());
+            self.deadlines =
+                PinnedDeadlines(undecided.map(|htlc| (htlc.key, self.htlc_deadline(htlc))).collect());
+            self.core.settings.margin_blocks = WIDE_MARGIN_BLOCKS;
+            self.rebuild_index();
+        }
+        Reply::Done
     }
 }
 

@@ -16,6 +16,15 @@ entries! {
     ZONES_UNSET = Entry::unchecked("MuxZonesUnset", &[Area::Zones], &[], "Set the zone of each replica with `muxcli settings --zone ID=ZONE`.")
         .optional();
 
+    MARGIN_NARROW = Entry::unchecked(
+        "MuxMarginNarrow",
+        &[Area::Configuration],
+        &[],
+        "Give every front node a cltv_delta of at least 31, wait until the earlier invoices have expired, and run \
+         `muxcli settings --margin-blocks 18`.",
+    )
+    .optional();
+
     VERSIONS_DIFFER = Entry::warning("MuxVersionsDiffer", &[Area::Versions], "Finish the upgrade, or roll it back.")
         .needs(&[Need::Reports])
         .alert(4 * HOUR, &[], "{job}: replicas have been running different versions for 4 hours")
@@ -44,6 +53,15 @@ pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, _| of_versions(context)),
     Check::Cluster(|_, facts| of_settings(facts.reports)),
     Check::Replica(|context, _| of_records(context)),
+    Check::Cluster(|context, _| {
+        let margin = context.read_cluster(|state| state.narrow_margin());
+        let raise = |margin| {
+            MARGIN_NARROW.raise(format!(
+                "A late settle has {margin} blocks to reach its node, where LND's own invoices have 18."
+            ))
+        };
+        Vec::from_iter(margin.map(raise))
+    }),
 ];
 
 fn of_zones(cluster: &GetOverviewResponse) -> Vec<Finding> {

@@ -5,6 +5,7 @@ use super::clocks::CORRECT_CLOCK;
 use super::*;
 use mux_proto::mux::v1::ReplicaOverview;
 use mux_raft::consensus::HandshakeFailure;
+use mux_raft::machine::State;
 use mux_raft::suspension::AWAITS_PROXIES;
 
 entries! {
@@ -170,7 +171,18 @@ fn of_quorum(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
         raise("it has no quorum").detail(&waits)
     };
     let summary = "Clocks, front nodes, liquidity, payments and webhooks cannot be checked without a quorum.";
-    vec![finding, CLUSTER_UNCHECKED.raise(summary.into())]
+    let deadline = context.read_cluster(earliest_hold_deadline).map(|height| {
+        NO_QUORUM.raise(format!("An accepted hold invoice must be settled before block {height}.")).remedy(
+            "If the quorum cannot return by then, restore from this replica: see \"A majority of the disks\" in the runbook.",
+        )
+    });
+    [finding].into_iter().chain(deadline).chain([CLUSTER_UNCHECKED.raise(summary.into())]).collect()
+}
+
+fn earliest_hold_deadline(state: &State) -> Option<u32> {
+    let sets =
+        state.accepted_sets().filter(|invoice| invoice.needs_preimage()).flat_map(|invoice| &invoice.set);
+    sets.flat_map(|set| &set.parts).filter_map(|key| Some(state.htlc_deadline(state.htlc(key)?))).min()
 }
 
 fn of_members(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
