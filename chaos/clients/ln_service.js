@@ -7,15 +7,15 @@ const { once } = require("node:events");
 const { readFileSync } = require("node:fs");
 const lnService = require("ln-service");
 
-const { replicas, lnd: nodes } = JSON.parse(process.env.CLUSTER);
+const { replicas, lnd: nodes, sending } = JSON.parse(process.env.CLUSTER);
 const hashOf = (preimage) => createHash("sha256").update(preimage).digest("hex");
 const step = (text) => console.log(`  ${text}`);
 
 /** As an application connects to an LND node. */
-const connect = ({ grpc, tls_cert, lnd_macaroons }) =>
+const connect = ({ grpc, tls_cert, lnd_macaroons }, kind = "admin") =>
   lnService.authenticatedLndGrpc({
     cert: readFileSync(tls_cert, "base64"),
-    macaroon: readFileSync(lnd_macaroons.admin, "base64"),
+    macaroon: readFileSync(lnd_macaroons[kind], "base64"),
     socket: grpc,
   }).lnd;
 
@@ -69,6 +69,16 @@ async function isPaid(lnd) {
   await assert.rejects(lnService.payViaPaymentRequest({ lnd, request: made.request }), isNoRoute);
   assert.ok((await lnService.getPayment({ lnd, id })).is_failed);
   assert.equal(hashOf(Buffer.from(paid.secret, "hex")), paid.id);
+}
+
+async function paysByDetails(lnd) {
+  step("payViaPaymentDetails, getPayment, getPayments");
+  const { destination, id, mtokens, payment, features, cltv_delta, routes } = await lnService.decodePaymentRequest({ lnd, request: sending.invoice });
+  const details = { lnd, destination, id, mtokens, payment, features, cltv_delta, routes, max_fee: 5 };
+  assert.equal(hashOf(Buffer.from((await lnService.payViaPaymentDetails(details)).secret, "hex")), id);
+  assert.equal((await lnService.getPayment({ lnd, id })).payment.destination, destination);
+  assert.ok((await lnService.getPayments({ lnd })).payments.find((one) => one.id === id).is_confirmed);
+  await assert.rejects(lnService.payViaPaymentDetails(details), ([, , { err }]) => err.details === "invoice is already paid");
 }
 
 async function holds(lnd) {
@@ -158,9 +168,10 @@ async function retried(call) {
 process.exitCode = 1;
 
 async function main() {
-  const lnds = replicas.map(connect);
+  const lnds = replicas.map((replica) => connect(replica));
   await looksAround(lnds[0]);
   await isPaid(lnds[0]);
+  await paysByDetails(connect(replicas[0], "spending"));
   await holds(lnds[0]);
   await losesItsReplica(lnds);
 }

@@ -7,7 +7,7 @@
 use crate::lndsim::payee::first_part_msat;
 use mux_proto::mux::v1::BudgetLimits;
 use mux_raft::types::{PaymentHash, Preimage};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 /// The time from a send call's arrival in which a replica may start its payment (docs/sending.md).
@@ -20,6 +20,8 @@ pub struct SendHistory {
     pub budgets: Vec<BudgetLimits>,
     /// The invoices that applications tried to pay.
     pub withdrawals: BTreeMap<PaymentHash, Withdrawal>,
+    /// Those that another client of a front node tries to pay too. Answers about them may be of that client's payment.
+    pub shared: BTreeSet<PaymentHash>,
     /// The `SendPaymentV2` calls.
     pub calls: Vec<SendCall>,
     /// The answers to `SendPaymentV2` and `TrackPaymentV2` calls.
@@ -92,7 +94,7 @@ pub struct Payout {
 }
 
 impl SendHistory {
-    /// Returns the violations, given all money that left the front nodes.
+    /// Returns the violations, given all money that left the front nodes for the cluster.
     #[must_use]
     pub fn check(&self, payouts: &[Payout]) -> Vec<String> {
         let (mut problems, mut paid) = (Vec::new(), BTreeMap::new());
@@ -104,7 +106,7 @@ impl SendHistory {
             problems.extend(self.check_refunds(payout));
             problems.extend(self.check_amounts(payout));
         }
-        for report in &self.reports {
+        for report in self.reports.iter().filter(|report| !self.shared.contains(&report.hash)) {
             problems.extend(check_success(report, paid.get(&report.hash).copied()));
             problems.extend(self.check_order(report));
         }

@@ -162,6 +162,8 @@ conditions! {
     SendNotFound Required "an application tracked a payment after an error and got NOT_FOUND",
     SendAfterRefund Required "an outgoing payment succeeded after an application had refunded the same hash",
     SendRerouted Required "an outgoing payment succeeded after it had failed at another front node",
+    SendForeign Required "an outgoing payment ended with the success of another client of a front node",
+    SendTracksReport InMany "an attempt only tracked the payment that a front node had reported",
     SendOverBudget Required "a budget refused an outgoing payment",
     SendFenced Required "the fence ended an attempt whose request LND had not recorded",
     SendExpired Required "LND refused a send request because its macaroon had expired",

@@ -16,6 +16,7 @@ use super::coverage::Coverage;
 use super::host::HostClock;
 use super::time::SimTime;
 use crate::check::sending::SendHistory;
+use crate::lndsim::payee::ForeignInvoice;
 use muxd::keys::ClusterKeys;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -38,6 +39,8 @@ struct WorkloadState {
     history: SendHistory,
     /// The number of applications that are waiting for the result of a payment.
     waiting: usize,
+    /// The invoices that another client of a front node will pay too, each with the Unix time in milliseconds.
+    shared: Vec<(u64, ForeignInvoice)>,
     is_stopped: bool,
     has_paid_after_faults: bool,
 }
@@ -52,6 +55,16 @@ impl SendingWorkload {
     /// Sets the time for the history. Call it at the start of every tick.
     pub fn set_time(&self, now: SimTime) {
         self.state.lock().now_ms = HostClock::wall_at(now);
+    }
+
+    /// Returns the invoices that another client pays now.
+    #[must_use]
+    pub fn take_shared(&self) -> Vec<ForeignInvoice> {
+        let WorkloadState { shared, now_ms, is_stopped, .. } = &mut *self.state.lock();
+        shared
+            .extract_if(.., |(due_ms, _)| *due_ms <= *now_ms && !*is_stopped)
+            .map(|(_, invoice)| invoice)
+            .collect()
     }
 
     /// Starts no more withdrawals, except for a last one that must succeed.

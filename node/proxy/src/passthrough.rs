@@ -225,7 +225,7 @@ impl Passthrough {
         let ready = upstream.channel.ready().await.map_err(broken)?;
         let answer = ready.call(request.map(tonic::body::Body::new)).await.map_err(broken)?;
         if let Some((cap, tag)) = charged {
-            cap.note_response(&tag, answer.headers()).await;
+            cap.note_response(&tag, answer.headers());
         }
         let answer = answer.map(Body::new);
         Ok(match filter {

@@ -4,6 +4,7 @@
 //! on with the paying macaroon. It copies the request's `time-before` caveat, so that LND still enforces the expiry.
 
 mod ledger;
+mod listing;
 mod report;
 
 use super::upstream::UpstreamConnection;
@@ -12,10 +13,10 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::{BodyExt as _, Limited};
-use ledger::{DAY_S, Ledger};
+use ledger::Ledger;
 use lightning_invoice::SignedRawBolt11Invoice;
+use listing::{Depth, Listing};
 use mux_machine::types::PaymentHash;
-use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, SendPaymentRequest};
 use mux_proto::lnrpc::CloseChannelRequest;
 use muxd_common::config::{FileChecker, Problem};
@@ -45,8 +46,6 @@ const REFRESH_INTERVAL_AT_CAP: Duration = Duration::from_secs(1);
 
 /// How long a request waits for the end of payments whose fee limit only an earlier process knew.
 const ASSUMED_WAIT: Duration = Duration::from_secs(5);
-
-const PAGE_SIZE: u64 = 5_000;
 
 /// The `[sending]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -97,9 +96,10 @@ struct PaymentCost {
 /// The cap on the replicas' payments.
 pub(super) struct SpendingCap {
     config: SendingConfig,
-    /// The ledger, and when it was last read from LND.
-    ledger: Mutex<(Ledger, Option<Instant>)>,
-    listing: Mutex<report::Listing>,
+    ledger: parking_lot::Mutex<Ledger>,
+    new_payments: Mutex<Listing>,
+    /// Only a payment that would exceed the cap waits for this listing.
+    open_payments: Mutex<Listing>,
     is_closed: AtomicBool,
 }
 
@@ -112,8 +112,9 @@ impl SpendingCap {
         for result in ["sent", "refused"] {
             metrics::counter!("mux_proxy_payments_total", "result" => result).increment(0);
         }
-        let ledger = Mutex::new((ledger, None));
-        Self { config, ledger, listing: Mutex::default(), is_closed: AtomicBool::new(false) }
+        let [new_payments, open_payments] =
+            [Depth::New, Depth::Open].map(|depth| Mutex::new(Listing::new(depth)));
+        Self { config, ledger: ledger.into(), new_payments, open_payments, is_closed: AtomicBool::new(false) }
     }
 
     /// Admits no more payments, because the next process does not know this one's ledger.
@@ -143,9 +144,9 @@ impl SpendingCap {
     }
 
     /// Releases a request's charge if LND refused it without a stream.
-    pub(super) async fn note_response(&self, tag: &[u8], headers: &HeaderMap) {
+    pub(super) fn note_response(&self, tag: &[u8], headers: &HeaderMap) {
         if Status::from_header_map(headers).is_some_and(|status| muxd_front_node::is_refusal(&status)) {
-            self.ledger.lock().await.0.release(tag);
+            self.ledger.lock().release(tag);
         }
     }
 
@@ -172,32 +173,46 @@ impl SpendingCap {
         let mut paying = HeaderValue::try_from(hex::encode(paying.to_bytes()))?;
         // This call also lets LND refuse a revoked macaroon.
         let earlier = lnd.track(&claim.hash).await.map_err(|status| anyhow!("{}", status.message()))?;
-        let (ledger, refreshed_at) = &mut *self.ledger.lock().await;
         // LND overwrites a failed payment, after which the ledger could not learn of the failure.
-        earlier.iter().for_each(|(payment, _)| ledger.observe(payment));
-        loop {
-            let has_room = ledger.has_room(claim.cost_msat, now_s());
-            let interval = if has_room { REFRESH_INTERVAL } else { REFRESH_INTERVAL_AT_CAP };
-            if refreshed_at.is_none_or(|at| at.elapsed() >= interval) {
-                refresh(ledger, &lnd)
-                    .await
-                    .map_err(|status| anyhow!("cannot list the payments: {}", status.message()))?;
-                *refreshed_at = Some(Instant::now());
+        earlier.iter().for_each(|(payment, _)| self.ledger.lock().observe(payment));
+        self.refresh(&self.new_payments, REFRESH_INTERVAL, &lnd).await?;
+        let mut may_wait = true;
+        while !self.try_charge(&claim, may_wait)? {
+            self.refresh(&self.open_payments, REFRESH_INTERVAL_AT_CAP, &lnd).await?;
+            may_wait = arrived_at.elapsed() < ASSUMED_WAIT
+                && self.ledger.lock().may_get_room(claim.cost_msat, now_s());
+            if may_wait {
+                sleep(REFRESH_INTERVAL_AT_CAP).await;
             }
-            if arrived_at.elapsed() >= ASSUMED_WAIT || !ledger.may_get_room(claim.cost_msat, now_s()) {
-                break;
-            }
-            sleep(REFRESH_INTERVAL_AT_CAP).await;
         }
-        if self.is_closed.load(Ordering::SeqCst) {
-            bail!(PROXY_STOPS);
-        }
-        ledger.charge(&claim.tag, claim.cost_msat, now_s())?;
         // Encode the request again, so that LND sees only the fields that were checked.
         write_message(request, &message.encode_to_vec());
         paying.set_sensitive(true);
         request.headers_mut().insert("macaroon", paying);
         Ok(claim.tag)
+    }
+
+    /// Charges a request. Returns false instead of an error if there is no room and it may wait.
+    fn try_charge(&self, claim: &PaymentCost, may_wait: bool) -> anyhow::Result<bool> {
+        let mut ledger = self.ledger.lock();
+        if self.is_closed.load(Ordering::SeqCst) {
+            bail!(PROXY_STOPS);
+        }
+        if may_wait && !ledger.has_room(claim.cost_msat, now_s()) {
+            return Ok(false);
+        }
+        ledger.charge(&claim.tag, claim.cost_msat, now_s()).map(|()| true)
+    }
+
+    async fn refresh(
+        &self,
+        listing: &Mutex<Listing>,
+        age_max: Duration,
+        lnd: &PaymentClient,
+    ) -> anyhow::Result<()> {
+        let list = |request| async move { Ok(lnd.list(request).await?.payments) };
+        let listed = listing.lock().await.refresh(&self.ledger, age_max, list).await;
+        listed.map_err(|status| anyhow!("cannot list the payments: {}", status.message()))
     }
 }
 
@@ -264,13 +279,23 @@ fn frame_header(message: &[u8]) -> [u8; 5] {
 fn claim(request: &SendPaymentRequest) -> anyhow::Result<PaymentCost> {
     let tag = request.first_hop_custom_records.get(&TAG_RECORD).filter(|tag| tag.len() == 16);
     let tag = tag.context("the request has no tag")?.to_vec();
-    let invoice: SignedRawBolt11Invoice =
-        request.payment_request.parse().map_err(|_| anyhow!("the payment request is invalid"))?;
-    let invoice = invoice.raw_invoice();
-    if request.amp || (invoice.hrp.raw_amount.is_some() && invoice.amount_pico_btc().is_none()) {
+    let (hash, invoice_msat) = match request.payment_request.parse::<SignedRawBolt11Invoice>() {
+        Ok(invoice) => {
+            let invoice = invoice.raw_invoice();
+            let amount_pico = invoice.hrp.raw_amount.map_or(Some(0), |_| invoice.amount_pico_btc());
+            (
+                invoice.payment_hash().and_then(|hash| hash.0.to_string().parse().ok()),
+                amount_pico.map(|pico| pico.div_ceil(10)),
+            )
+        }
+        Err(_) if request.payment_request.is_empty() => {
+            (request.payment_hash.as_ref().try_into().ok(), Some(0))
+        }
+        Err(_) => bail!("the payment request is invalid"),
+    };
+    let Some(invoice_msat) = invoice_msat.filter(|_| !request.amp) else {
         bail!("the payment uses AMP, or its amount is out of range");
-    }
-    let hash = invoice.payment_hash().and_then(|hash| hash.0.to_string().parse().ok());
+    };
     let given = [
         (request.amt, 1_000),
         (request.amt_msat, 1),
@@ -278,46 +303,14 @@ fn claim(request: &SendPaymentRequest) -> anyhow::Result<PaymentCost> {
         (request.fee_limit_msat, 1),
     ];
     // LND converts a negative number to a huge one.
-    let cost_msat = given
-        .into_iter()
-        .try_fold(invoice.amount_pico_btc().unwrap_or(0).div_ceil(10), |sum, (value, unit)| {
-            sum.checked_add(u64::try_from(value).ok()?.checked_mul(unit)?)
-        });
+    let cost_msat = given.into_iter().try_fold(invoice_msat, |sum, (value, unit)| {
+        sum.checked_add(u64::try_from(value).ok()?.checked_mul(unit)?)
+    });
     Ok(PaymentCost {
-        hash: hash.context("the payment request has no payment hash")?,
+        hash: hash.context("the request has no payment hash")?,
         tag,
         cost_msat: cost_msat.context("an amount is out of range")?,
     })
-}
-
-/// Reads the last day's payments from LND, which makes the cap outlast a restart of the proxy.
-async fn refresh(ledger: &mut Ledger, lnd: &PaymentClient) -> Result<(), Status> {
-    let mut request = first_page();
-    while let Some(payments) = next_page(lnd, &mut request).await? {
-        payments.iter().for_each(|payment| ledger.observe(payment));
-    }
-    Ok(())
-}
-
-fn first_page() -> ListPaymentsRequest {
-    ListPaymentsRequest {
-        include_incomplete: true,
-        max_payments: PAGE_SIZE,
-        creation_date_start: now_s().saturating_sub(DAY_S),
-        omit_hops: true,
-        ..ListPaymentsRequest::default()
-    }
-}
-
-/// Returns the page that `request` names, unless it is empty, and advances `request`.
-async fn next_page(
-    lnd: &PaymentClient,
-    request: &mut ListPaymentsRequest,
-) -> Result<Option<Vec<Payment>>, Status> {
-    let payments = lnd.list(*request).await?.payments;
-    let Some(last) = payments.iter().map(|payment| payment.payment_index).max() else { return Ok(None) };
-    request.index_offset = last;
-    Ok(Some(payments))
 }
 
 async fn read(path: &Path) -> anyhow::Result<Macaroon> {

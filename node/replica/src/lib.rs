@@ -26,6 +26,8 @@ pub mod lnurl;
 pub mod macaroon;
 pub mod offers;
 pub mod paid_offers;
+#[doc(hidden)]
+pub mod payout_causes;
 mod rate;
 pub mod rpc;
 pub mod sending;

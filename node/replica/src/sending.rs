@@ -3,18 +3,19 @@
 //! An attempt is in the Raft log before its request is sent. Only the process that proposed the attempt sends the
 //! request, once. `core` decides when an attempt has provably ended. docs/decisions.md has the reasoning.
 //!
-//! * `core`: the pure rules. `records`: conversions from and to LND's messages.
+//! * `core` and `choice`: the pure rules. `timers`: all times. `records`: conversions from and to LND's messages.
 //! * `nodes`: the paying nodes and their macaroons. `guard`: keeps macaroons away from other connections.
 //! * `start`: starts a payment. `attempt`: sends and tracks one attempt. `watch`: takes over attempts and reports
 //!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
-//! * `blinded_hops`: the paths that must not reach LND. `node_records`: reads the nodes' payments for the check of the books.
+//! * `blinded_hops`: the paths that must not reach LND. `node_records`: lists the nodes' payments.
 //! * `probes`: checks the paying macaroons and the caps. `payers`: what each node can send, for the status and the alarms.
 //! * `slots` and `queue`: each budget's share of HTLC slots. `quotas`: the bounds on work that costs a caller nothing.
 
 mod attempt;
 mod blinded_hops;
+mod choice;
 mod core;
 mod declined;
 mod draining;
@@ -35,6 +36,7 @@ pub mod records;
 mod slots;
 mod start;
 mod survey;
+mod timers;
 mod watch;
 
 pub use guard::GuardedNet;
@@ -44,7 +46,8 @@ pub use payers::{Availability, Payer, amount_within};
 pub use probes::Obstacle;
 pub use quotas::Quota;
 pub use quotes::Destination;
-pub use start::{Order, START_WITHIN, Started};
+pub use start::{Order, Started};
+pub use timers::START_WITHIN;
 
 use crate::NodeWiring;
 use crate::definition::SET_UP_SENDING;
@@ -53,16 +56,13 @@ use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::sending::{AttemptTag, OutgoingPayment, SendingCommand};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State, level};
-use mux_raft::types::{Msat, PaymentHash, Scope};
+use mux_raft::types::{Msat, NodePubkey, PaymentHash, Scope};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use timers::RETRY_PAUSE;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
-
-/// The delay before a command is proposed again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason why the sender could not carry out a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -94,6 +94,8 @@ pub struct Sender {
     exported_budgets: Mutex<Vec<u64>>,
     /// Held while a reconciliation that this replica started by itself is running.
     reconciling: Arc<tokio::sync::Mutex<()>>,
+    /// The number of payments that a running reconciliation or adoption has read, by node.
+    read_counts: Mutex<BTreeMap<NodePubkey, u64>>,
 }
 
 impl Sender {
@@ -110,6 +112,7 @@ impl Sender {
             demands: Mutex::default(),
             exported_budgets: Mutex::default(),
             reconciling: Arc::default(),
+            read_counts: Mutex::default(),
         })
     }
 

@@ -918,6 +918,9 @@ pub struct SetPayingRequest {
     /// route hint. 0 for none. The setting ends with the process, and a payment that is then on its way stays in flight.
     #[prost(uint32, optional, tag = "8")]
     pub neighbour_port: ::core::option::Option<u32>,
+    /// The time that each new TrackPaymentV2 call waits before it reads the record.
+    #[prost(uint64, optional, tag = "9")]
+    pub delay_lookup_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPayoutsRequest {}
@@ -953,6 +956,9 @@ pub struct Payout {
     pub sent_unix_ms: u64,
     #[prost(uint64, tag = "5")]
     pub settled_unix_ms: u64,
+    /// Whether the request had no tag of a cluster.
+    #[prost(bool, tag = "6")]
+    pub is_foreign: bool,
 }
 /// LND's WalletState, plus a state for a node that is not running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -5764,6 +5764,9 @@ pub struct PayingNode {
     /// Whether only the cluster pays through the node.
     #[prost(bool, tag = "10")]
     pub exclusive: bool,
+    /// How many of the node's payments a reconciliation or an adoption that is running on this replica has read.
+    #[prost(uint64, tag = "11")]
+    pub payments_read: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetSendingStatusRequest {}
@@ -5856,6 +5859,12 @@ pub struct OutgoingPayment {
     /// The name of the application that sent the payment, or else its id. Empty if the payment has no owner.
     #[prost(string, tag = "17")]
     pub application: ::prost::alloc::string::String,
+    /// The receiver's public key. Empty if blinded paths hide it, and after the retention period.
+    #[prost(bytes = "bytes", tag = "18")]
+    pub destination: ::prost::bytes::Bytes,
+    /// What to do about a failed payment.
+    #[prost(string, tag = "19")]
+    pub remedy: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOutgoingPaymentsRequest {

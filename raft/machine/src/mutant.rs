@@ -123,6 +123,7 @@ mutants! {
     RestoreTrustsGaps "restore-trusts-gaps" "A restored cluster accepts earlier invoices while a journal is missing.",
     RestoreSkipsLog "restore-skips-log" "A restore ends its replay before the last entry of the copied Raft log.",
     RestoreIgnoresLateJournal "restore-ignores-late-journal" "A journal that turns up after the restore closes its gap, but its receipts are not read.",
+    SendDropsReport "send-drops-report" "Another node pays although a node has reported another client's payment of the hash.",
     ProxyKeepsNoDecision "proxy-keeps-no-decision" "A proxy leaves the replay of a decided HTLC to the replicas.",
     ProxyForgetsFailure "proxy-forgets-failure" "A proxy shows the replay of an HTLC that it has failed back as a new one.",
     FenceAdmitsOlder "fence-admits-older" "A proxy serves a cluster that a restore has replaced.",

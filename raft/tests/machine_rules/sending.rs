@@ -350,3 +350,14 @@ fn a_budget_remembers_its_latest_declined_sends_and_no_other_hash() {
         assert_eq!(world.state.was_declined(SHOP, &hash), expected, "{hash}");
     }
 }
+
+#[test]
+fn an_attempt_that_tracks_a_report_follows_even_after_the_timeout_but_not_for_ever() {
+    let mut world = with_budget();
+    world.sending(start(1, 1, 1_000, 0));
+    world.jump(61_000);
+    for ended in 1..=32 {
+        world.sending(end(1, ended, no_route(), Some(AttemptRequest::tracking(node(1), tag(ended + 1)))));
+        assert_eq!(world.open_tag(1), (ended < 32).then(|| tag(ended + 1)));
+    }
+}

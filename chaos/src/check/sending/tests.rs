@@ -16,6 +16,7 @@ fn history(handled: &[RangeInclusive<u64>], reports: Vec<PaymentReport>) -> Send
         handled_ms: Some(handled.clone()),
     };
     SendHistory {
+        shared: Default::default(),
         budgets: vec![LIMITS],
         withdrawals: [(hash, Withdrawal { amount_msat: 1_000, budget: 0 })].into(),
         calls: handled.iter().map(call).collect(),

@@ -1,5 +1,5 @@
-use super::SendingWorkload;
 use super::application::{Application, authorized};
+use super::{SendingWorkload, WorkloadState};
 use crate::check::sending::{ReportedStatus, Withdrawal};
 use crate::lndsim::payee::{ForeignInvoice, PayeeBehavior, RouteResult};
 use crate::sim::random;
@@ -56,6 +56,12 @@ impl SendingWorkload {
                     break;
                 }
                 let invoice = self.draw_invoice(&aliases, rng);
+                // The secret is random already. Most of these payments race with the first attempt.
+                if invoice.secret[1] < 40 {
+                    let WorkloadState { shared, history, now_ms, .. } = &mut *self.state.lock();
+                    shared.push((*now_ms + u64::from(invoice.secret[2]).pow(2) / 32, invoice.clone()));
+                    history.shared.insert(invoice.hash());
+                }
                 // Sometimes two workers of an application take the same withdrawal.
                 for _ in 0..=usize::from(rng.random_bool(0.1)) {
                     let (application, workload) =

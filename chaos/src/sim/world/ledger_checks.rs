@@ -116,7 +116,9 @@ fn add_outgoing(env: &Environment, moved: &mut Movements) {
     // Below this level, a partly settled payment counts with its whole amount.
     let may_count_whole = env.swarm.first_level() < level::SENT_AMOUNTS;
     for lnd in &env.lnds {
-        for payout in lnd.running().map(|node| node.payouts().payouts).unwrap_or_default() {
+        for payout in
+            lnd.running().into_iter().flat_map(|node| node.payouts().payouts).filter(|one| !one.is_foreign)
+        {
             let whole_msat = requested.get(&payout.payment_hash[..]).copied().unwrap_or(payout.amount_msat);
             env.coverage.met_if(Condition::SendPartlySettled, payout.amount_msat < whole_msat);
             let most_msat = if may_count_whole { whole_msat } else { payout.amount_msat };

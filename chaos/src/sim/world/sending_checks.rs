@@ -17,9 +17,6 @@ const END_WITHIN: Duration = Duration::from_secs(300);
 /// The time after which the operator restarts a node whose open payments have no HTLC, as the alarm advises.
 const RESTART_AFTER: Duration = Duration::from_secs(5);
 
-/// The explanation of an attempt that waited for a slow node, and must have made no request.
-const UNSENT: &str = "the front node did not answer in time";
-
 impl World {
     pub(super) fn check_sending(&mut self) {
         let Some(sending) = self.env.sending.clone() else { return };
@@ -32,6 +29,7 @@ impl World {
         match unfinished.map_or_else(|| outgoing_payments(&self.env), Err) {
             Ok(payments) => {
                 problems.extend(find_repeats(&payments, sending.trap.requests()));
+                problems.extend(find_dropped_reports(&self.env, &payments));
                 note_sending_coverage(&self.env, &history, &payments);
             }
             Err(problem) => problems.push(problem),
@@ -82,13 +80,13 @@ impl World {
     }
 }
 
-/// Returns all money that has left the front nodes.
+/// Returns all money that has left the front nodes for the cluster.
 fn payouts(env: &Environment) -> Vec<Payout> {
     let mut all = Vec::new();
     for lnd in &env.lnds {
         let node = lnd.running().map(|node| node.payouts()).unwrap_or_default();
         env.coverage.met_times(Condition::SendExpired, node.refused_requests.into());
-        all.extend(node.payouts.into_iter().map(|payout| Payout {
+        all.extend(node.payouts.into_iter().filter(|payout| !payout.is_foreign).map(|payout| Payout {
             node: lnd.alias().to_owned(),
             hash: PaymentHash::try_from(payout.payment_hash.as_ref()).expect("a hash should have 32 bytes"),
             amount_msat: payout.amount_msat,
@@ -126,6 +124,8 @@ fn note_sending_coverage(env: &Environment, history: &SendHistory, payments: &[O
             (Condition::SendAfterRefund, is_paid && was_refunded),
             (Condition::SendFenced, had(FailureReason::Fenced)),
             (Condition::SendCanceled, had(FailureReason::Canceled)),
+            (Condition::SendForeign, payment.success().is_some_and(|paid| paid.is_foreign)),
+            (Condition::SendTracksReport, payment.attempts.iter().any(|one| one.request.only_tracks())),
             (Condition::SendOverBudget, is_over_budget),
         ] {
             env.coverage.met_if(condition, is_met);
@@ -133,15 +133,37 @@ fn note_sending_coverage(env: &Environment, history: &SendHistory, payments: &[O
     }
 }
 
+/// Checks that a payment which tracked another client's success has not failed or gone on to another node.
+fn find_dropped_reports(env: &Environment, payments: &[OutgoingPayment]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for lnd in &env.lnds {
+        let foreign =
+            lnd.running().into_iter().flat_map(|node| node.payouts().payouts).filter(|one| one.is_foreign);
+        let paid: BTreeSet<_> = foreign.map(|payout| payout.payment_hash).collect();
+        let is_dropped = |one: &Attempt| {
+            one.request.node == lnd.node() && one.request.only_tracks() && one.failure.is_some()
+        };
+        let dropped = payments
+            .iter()
+            .filter(|one| paid.contains(&one.hash.0[..]) && one.attempts.iter().any(is_dropped));
+        problems
+            .extend(dropped.map(|one| {
+                format!("{} went on although {} had reported its payment", one.hash, lnd.alias())
+            }));
+    }
+    problems
+}
+
 /// Checks that a send call started at most one payment, and that an attempt made at most one request.
 fn find_repeats(payments: &[OutgoingPayment], requests: usize) -> Vec<String> {
     let mut calls = BTreeSet::new();
     let repeated = payments.iter().filter(|payment| !calls.insert(payment.id));
     let repeated = repeated.map(|payment| format!("one send call for {} started two payments", payment.hash));
-    let is_unsent =
-        |attempt: &&Attempt| attempt.failure.as_ref().is_some_and(|failure| failure.detail == UNSENT);
-    let attempts =
-        payments.iter().flat_map(|payment| &payment.attempts).filter(|one| !is_unsent(one)).count();
+    let attempts = payments
+        .iter()
+        .flat_map(|payment| &payment.attempts)
+        .filter(|one| !one.request.only_tracks())
+        .count();
     let excess = (requests > attempts)
         .then(|| format!("the replicas sent {requests} requests for {attempts} attempts"));
     repeated.chain(excess).collect()

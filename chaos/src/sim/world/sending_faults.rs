@@ -4,7 +4,7 @@
 use super::supervisor::Supervisor;
 use super::{environment::Environment, faults::ActiveFaults, lnd_faults::LndFaultStep};
 use crate::lndsim::core::Command;
-use crate::sim::{coverage::Condition, host::CrashKind, random};
+use crate::sim::{coverage::Condition, host::CrashKind, random, sending::SendingWorkload};
 use mux_proto::lndsim::v1::SetPayingRequest;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -18,6 +18,7 @@ pub(super) fn disturb_paying(env: &Environment, faults: &mut ActiveFaults, at: u
         let fault = SetPayingRequest {
             delay_before_check_ms: Some(draw_delay_ms(rng, 0.4)),
             delay_before_record_ms: Some(draw_delay_ms(rng, 0.3)),
+            delay_lookup_ms: Some(draw_delay_ms(rng, 0.3)),
             no_route: Some(rng.random_bool(0.3)),
             hold_htlcs: Some(rng.random_bool(0.1)),
             ..usual_paying(env, at)
@@ -39,12 +40,26 @@ fn usual_paying(env: &Environment, at: usize) -> SetPayingRequest {
     SetPayingRequest {
         delay_before_check_ms: Some(0),
         delay_before_record_ms: Some(0),
+        delay_lookup_ms: Some(0),
         no_route: Some(false),
         hold_htlcs: Some(false),
         pathfinding_ms: Some(if rng.random_bool(0.5) { 0 } else { rng.random_range(1..=300) }),
         use_status_initiated: Some(rng.random()),
         sql_store: Some(rng.random_bool(0.25)),
         neighbour_port: None,
+    }
+}
+
+/// Lets another client of the front nodes pay some of the applications' invoices.
+pub(super) fn pay_as_other_client(env: &Environment) {
+    for invoice in env.sending.iter().flat_map(SendingWorkload::take_shared) {
+        let at = usize::from(invoice.secret[3]) % env.lnds.len();
+        if env.lnds[at]
+            .running()
+            .is_some_and(|node| !env.lnds[at].is_paused() && node.pay_as_other_client(&invoice))
+        {
+            env.log_lnd(at, format_args!("pays {} for another client", invoice.hash()));
+        }
     }
 }
 

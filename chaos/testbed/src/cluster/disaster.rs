@@ -61,16 +61,9 @@ impl Cluster {
         backup: &Path,
         flags: &[&str],
     ) -> Result<CommandOutput, ClusterError> {
-        let (file, dir) = (self.dir().join("recovery.toml"), self.restored_dir());
-        let [file_text, dir_text, backup, source] =
-            [file.as_path(), &dir, backup, &self.macaroon.with_file_name("")]
-                .map(|path| path.to_string_lossy().into_owned());
-        if !file.exists() {
-            let saved = self.muxd(&["recovery-file", "--dir", &source, "--save-to", &file_text]).await?;
-            if !saved.done() {
-                return Err(ClusterError::Refused(saved.err));
-            }
-        }
+        let (file, dir) = (self.save_recovery_file().await?, self.restored_dir());
+        let [file_text, dir_text, backup] =
+            [file.as_path(), &dir, backup].map(|path| path.to_string_lossy().into_owned());
         let mut arguments = vec!["restore".into(), backup, "--recovery-file".into(), file_text];
         arguments.extend(flags.iter().map(ToString::to_string));
         if !flags.contains(&"--dry-run") {
@@ -82,6 +75,22 @@ impl Cluster {
             );
         }
         self.muxd(&arguments).await
+    }
+
+    /// Writes the recovery file unless it exists, and returns its path. That takes seconds if a replica is paused.
+    ///
+    /// # Errors
+    /// The command fails.
+    pub async fn save_recovery_file(&self) -> Result<PathBuf, ClusterError> {
+        let (file, source) = (self.dir().join("recovery.toml"), self.macaroon.with_file_name(""));
+        if !file.exists() {
+            let [source, file] = [&source, &file].map(|path| path.to_string_lossy());
+            let saved = self.muxd(&["recovery-file", "--dir", &source, "--save-to", &file]).await?;
+            if !saved.done() {
+                return Err(ClusterError::Refused(saved.err));
+            }
+        }
+        Ok(file)
     }
 
     /// Starts the replicas that [`Self::restore_from_file`] has created, and returns the old ones.

@@ -3,7 +3,12 @@
 use super::payouts::{Order, PayingSetup, Payouts, SEND, TRACK, bake_paying, payments, succeeded};
 use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc, wait_until};
 use mux_proto::lndapi::lnrpc;
+use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use muxd::input::payment_request::parse_foreign_invoice;
+use muxd_front_node::TAG_RECORD;
+use secp256k1::{SECP256K1, SecretKey};
 use serde_json::Value;
+use std::time::{Duration, Instant};
 use tonic::Code;
 
 async fn set_base_fee(lnd: &Lnd, base_fee_msat: i64) {
@@ -172,5 +177,141 @@ async fn lookups_succeed_while_an_exclusive_node_is_down_and_include_its_earlier
     assert_eq!(new.track(&setup.clients[1]).await.unwrap_err().code(), Code::NotFound);
     assert!(succeeded(&new.send(&setup.clients[1]).await.unwrap()));
     setup.network.fronts[0].restart().await;
+    setup.network.end().await;
+}
+
+async fn shown(setup: &Payouts, order: &Order) -> Value {
+    serde_json::from_str(&setup.muxcli(true, &["payment", "show", &order.hash]).await.out).unwrap()
+}
+
+scenario!(lnd: a_failed_payout_names_the_hop_or_the_limit_and_one_without_a_request_is_capped);
+async fn a_failed_payout_names_the_hop_or_the_limit_and_one_without_a_request_is_capped(backend: Backend) {
+    let setup = Box::pin(Payouts::start(backend, Some((5_000, 100_000)))).await;
+    let (network, client) = (&setup.network, &setup.clients[0]);
+    let [hub, shop] = &network.payers[..] else { unreachable!() };
+    wait_fee(&setup, 0, |_| true).await;
+    wait_fee(&setup, 1, |_| true).await;
+    assert!(network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());
+    for amt in [4_000, 6_000] {
+        let mut order = invoice_of(shop, amt).await;
+        let invoice = parse_foreign_invoice(&std::mem::take(&mut order.request.payment_request)).unwrap();
+        order.request = SendPaymentRequest {
+            dest: invoice.payee.serialize().to_vec().into(),
+            payment_hash: invoice.hash.0.to_vec().into(),
+            payment_addr: invoice.payment_secret().unwrap().0.to_vec().into(),
+            final_cltv_delta: 80,
+            dest_features: vec![9, 15, 17],
+            amt,
+            ..order.request
+        };
+        assert_eq!(succeeded(&order.send(client).await.unwrap()), amt == 4_000);
+        let shown = shown(&setup, &order).await;
+        assert_eq!(shown["destination"], shop.pubkey);
+        assert_eq!(shown["remedy"].as_str().unwrap().contains("raise the cap"), amt == 6_000, "{shown}");
+    }
+
+    network.step("only the ninth route hint is usable");
+    let hint = |node_id: String| {
+        let hop = lnrpc::HopHint { node_id, chan_id: 7 << 40, cltv_expiry_delta: 40, ..Default::default() };
+        lnrpc::RouteHint { hop_hints: vec![hop] }
+    };
+    let key = |byte| SecretKey::from_slice(&[byte; 32]).unwrap().public_key(SECP256K1).to_string();
+    let route_hints = (1..9).map(key).chain([shop.pubkey.clone()]).map(hint).collect();
+    let query = lnrpc::QueryRoutesRequest { pub_key: key(9), amt: 1_000, route_hints, ..Default::default() };
+    let found: lnrpc::QueryRoutesResponse = client.call("/lnrpc.Lightning/QueryRoutes", query).await.unwrap();
+    assert_eq!(found.routes.len(), 1);
+
+    network.step("the hub lacks liquidity, and then asks for more than the budget allows");
+    assert!(network.cluster.muxcli(0, &["front-node", "enable", "bob"]).await.unwrap().done());
+    assert!(succeeded(&invoice_of(shop, CAPACITY / 10 * 9).await.send(&hub.client).await.unwrap()));
+    for (amount_sat, cause) in
+        [(CAPACITY / 5, "TEMPORARY_CHANNEL_FAILURE at hop 1 of 2"), (1_000, "the budget's fee limit")]
+    {
+        let mut order = invoice_of(shop, amount_sat).await;
+        (order.request.fee_limit_sat, order.request.max_parts) = (100_000, 1);
+        assert!(!succeeded(&order.send(client).await.unwrap()));
+        let attempts = shown(&setup, &order).await["attempts"].to_string();
+        assert!(attempts.contains(cause) && attempts.contains("sending.payment_max_sat"), "{attempts}");
+        set_base_fee(hub, 60_000_000).await;
+        wait_fee(&setup, 1, |fee_msat| fee_msat >= 60_000_000).await;
+    }
+    setup.network.end().await;
+}
+
+scenario!(lnd: a_slow_node_neither_fails_nor_charges_a_hash_that_it_has_paid_or_is_paying);
+async fn a_slow_node_neither_fails_nor_charges_a_hash_that_it_has_paid_or_is_paying(backend: Backend) {
+    let mut setup = Box::pin(Payouts::start(backend, None)).await;
+    let (mut paid, paying) = (setup.order(1_000).await, setup.order(1_000).await);
+    let (alice, client) = (setup.network.fronts[0].client.clone(), setup.clients[0].clone());
+    assert!(setup.network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());
+    // A wrong `payment resolve --failed` leaves such a record.
+    paid.request.first_hop_custom_records.insert(TAG_RECORD, vec![7; 16].into());
+    assert!(succeeded(&paid.send(&alice).await.unwrap()));
+    paid.request.first_hop_custom_records.clear();
+
+    setup.network.step("another client's payment is in flight, and the chain backend stalls");
+    setup.network.payers[1].process.pause().unwrap();
+    let (other, order) = (alice.clone(), paying.clone());
+    let other = tokio::spawn(async move { order.send(&other).await });
+    let has_htlc = || async {
+        payments(&alice).await.pop().filter(|one| one.payment_hash == paying.hash && !one.htlcs.is_empty())
+    };
+    wait_until("alice has sent an HTLC", has_htlc).await;
+    setup.network.fronts_chain.process.pause().unwrap();
+    wait_problem(&setup, "its chain backend does not respond", "").await;
+
+    setup.network.fronts[0].process.pause().unwrap();
+    let faults = async {
+        let both_are_sent = |status: &Value| status["in_flight"] == 2;
+        wait_output(&setup, &["payment", "status"], "both payments are committed", &both_are_sent).await;
+        setup.network.fronts[0].process.resume().unwrap();
+        wait_output(&setup, &["payment", "status"], "one has ended", &|status| status["in_flight"] == 1)
+            .await;
+        setup.network.fronts_chain.process.resume().unwrap();
+        setup.network.payers[1].process.resume().unwrap();
+    };
+    let (first, second, ()) = tokio::join!(paid.send(&client), paying.send(&client), Box::pin(faults));
+    assert_eq!([first, second].map(|sent| sent.unwrap_err().code()), [Code::AlreadyExists; 2]);
+    assert!(succeeded(&other.await.unwrap().unwrap()));
+    let is_free = |status: &Value| status["budgets"][0]["spent_msat"] == 0 && status["failed"] == 0;
+    wait_output(&setup, &["payment", "status"], "nothing has failed or is charged", &is_free).await;
+    setup.network.end().await;
+}
+
+/// Returns the mean time of a payout through alice, whose proxy is reloaded now and then.
+async fn mean_payout(setup: &mut Payouts) -> Duration {
+    let mut total = Duration::ZERO;
+    for number in 0..=120 {
+        if number % 30 == 0 {
+            setup.network.proxies[0].hand_over(TIMEOUT).await.unwrap();
+        }
+        let is_ready = |status: &Value| status["largest_payment_msat"] != 0;
+        wait_output(setup, &["payment", "status"], "alice can pay", &is_ready).await;
+        let (order, started) = (setup.order(10).await, Instant::now());
+        assert!(succeeded(&order.send(&setup.clients[0]).await.unwrap()));
+        // The first payment warms the caches.
+        total += started.elapsed() * u32::from(number > 0);
+    }
+    total / 120
+}
+
+scenario!([lnd_0_21_sqlite]: figures_of_payouts_through_a_node_with_a_million_old_payments);
+async fn figures_of_payouts_through_a_node_with_a_million_old_payments(backend: Backend) {
+    let backend = Backend { round_trip: Duration::ZERO, ..backend };
+    let mut setup = Box::pin(Payouts::start(backend, Some((5_000, 1_000_000)))).await;
+    assert!(setup.network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());
+    let new = Box::pin(mean_payout(&mut setup)).await;
+    setup.network.fronts[0].stop().await;
+    let file = setup.network.fronts[0].tls_cert.with_file_name("data/graph/simnet/lnd.sqlite");
+    let history =
+        "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 1000000)
+        INSERT INTO payments (amount_msat, created_at, payment_identifier, fail_reason)
+        SELECT 1000, datetime('now', '-2 years', n || ' seconds'), randomblob(32), 1 FROM numbers";
+    assert_eq!(rusqlite::Connection::open(file).unwrap().execute(history, []).unwrap(), 1_000_000);
+    setup.network.fronts[0].restart().await;
+    setup.network.wait_channels().await;
+    let old = Box::pin(mean_payout(&mut setup)).await;
+    println!("a payout takes {new:.1?} through a new node, and {old:.1?} through an old one");
+    assert!(old < new.mul_f64(1.2));
     setup.network.end().await;
 }

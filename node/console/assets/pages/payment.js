@@ -44,6 +44,7 @@ export function paymentPage({ id, query, signal }) {
       payment.doubt && h("div.verdict.bad", {}, h("p.strong", {}, foreign(payment.doubt)), h("p", {}, DOUBT_REMEDY)),
       terms(payment),
       card("Attempts", null, attempts(payment)),
+      payment.remedy && h("p.verdict.info", {}, foreign(payment.remedy)),
     );
   const view = () => [
     heading,
@@ -76,6 +77,7 @@ function terms(payment) {
   /** @type {[string, Child][]} */
   const rows = [
     ["Failure", payment.failure && foreign(payment.failure)],
+    ["Destination", code(hex(payment.destination ?? ""))],
     ["Application", payment.application && foreign(payment.application)],
     ["Description", payment.description && foreign(payment.description)],
     ["Routing fee", payment.state === "OUTGOING_PAYMENT_STATE_SUCCEEDED" && amount(sat(payment.fee_msat))],

@@ -66,6 +66,15 @@ impl Ledger {
         }
     }
 
+    /// Returns the start of the oldest payment whose end could lower its charge.
+    pub(super) fn oldest_open_s(&self) -> Option<u64> {
+        self.charges
+            .values()
+            .filter(|charge| !charge.has_ended && charge.msat > 0)
+            .map(|charge| charge.started_s)
+            .min()
+    }
+
     pub(super) fn release(&mut self, tag: &[u8]) {
         if let Some(charge) = self.charges.get_mut(tag) {
             charge.msat = 0;
@@ -89,8 +98,7 @@ impl Ledger {
 
     /// Returns whether the end of a payment could raise [`Self::cost_max_msat`].
     pub(super) fn may_allow_more(&mut self, now_s: u64) -> bool {
-        self.cost_max_msat(now_s) < self.payment_max_msat
-            && self.charges.values().any(|charge| !charge.has_ended && charge.msat > 0)
+        self.cost_max_msat(now_s) < self.payment_max_msat && self.oldest_open_s().is_some()
     }
 
     /// Returns whether only assumed charges leave no room for a request.

@@ -1,29 +1,17 @@
 //! Tells a replica what the cap still allows, and whether LND accepts the proxy's paying macaroon.
 
-use super::{CHECK_TIMEOUT, REFRESH_INTERVAL, SpendingCap, first_page, next_page, now_s, read};
+use super::{CHECK_TIMEOUT, SpendingCap, now_s, read};
 use crate::slot::InterceptorSlotHandle;
 use crate::upstream::UpstreamConnection;
 use http::HeaderMap;
 use mux_proto::mux::proxy::v1::CapReport;
 use muxd_front_node::PaymentClient;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
-/// The shortest time between two listings of the last day's payments for the reports.
+/// The shortest time between two listings for the reports.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Returns the time until the next listing. LND's key-value store decodes every payment that it has for each one.
-fn pause_after(listing: Duration) -> Duration {
-    LISTING_INTERVAL.max(listing * 20)
-}
-
-/// The state of the listings for the reports. They do not replace those before a payment.
-#[derive(Default)]
-pub(super) struct Listing {
-    has_succeeded: bool,
-    not_before: Option<Instant>,
-}
 
 impl SpendingCap {
     /// Returns the report for a call with these headers. It is empty unless the call has the replicas' macaroon.
@@ -37,7 +25,7 @@ impl SpendingCap {
         let lnd = PaymentClient::new(upstream.channel.clone(), caller);
         let (is_counted, checked) =
             tokio::join!(self.count_payments(&lnd), timeout(CHECK_TIMEOUT, self.refusal(slot, &expiry)));
-        let cost_max_msat = self.ledger.lock().await.0.cost_max_msat(now_s());
+        let cost_max_msat = self.ledger.lock().cost_max_msat(now_s());
         let mut report = CapReport { cost_max_msat: Some(cost_max_msat), ..CapReport::default() };
         report.check_error = match checked {
             Ok(Ok(Some(refusal))) => return CapReport { refusal, ..report },
@@ -62,44 +50,17 @@ impl SpendingCap {
         }
     }
 
-    /// Reads the last day's payments if that can change the report. Returns whether they have ever been read.
+    /// Reads the payments that can change the report. Returns whether the last day's have ever been read.
     async fn count_payments(&self, lnd: &PaymentClient) -> bool {
-        let mut listing = self.listing.lock().await;
-        let is_useful = {
-            let (ledger, refreshed_at) = &mut *self.ledger.lock().await;
-            listing.has_succeeded |= refreshed_at.is_some();
-            !listing.has_succeeded || ledger.may_allow_more(now_s())
-        };
-        let started_at = Instant::now();
-        if is_useful && listing.not_before.is_none_or(|time| time <= started_at) {
-            // This applies if the call is cancelled, because LND goes on with the listing.
-            listing.not_before = Some(started_at + REFRESH_INTERVAL);
-            let listed = timeout(CHECK_TIMEOUT, self.observe_last_day(lnd)).await;
-            listing.has_succeeded |= matches!(listed, Ok(Ok(())));
-            listing.not_before = Some(Instant::now() + pause_after(started_at.elapsed()));
+        let first = timeout(CHECK_TIMEOUT, self.refresh(&self.new_payments, Duration::MAX, lnd));
+        if !matches!(first.await, Ok(Ok(()))) {
+            return false;
         }
-        listing.has_succeeded
-    }
-
-    /// Does not hold the ledger's lock during a call, because payments wait for that lock.
-    async fn observe_last_day(&self, lnd: &PaymentClient) -> Result<(), Status> {
-        let mut request = first_page();
-        while let Some(payments) = next_page(lnd, &mut request).await? {
-            let (ledger, _) = &mut *self.ledger.lock().await;
-            payments.iter().for_each(|payment| ledger.observe_late(payment));
+        // A slow listing delays the next one.
+        let pause = self.open_payments.try_lock().map(|listing| LISTING_INTERVAL.max(listing.took * 20));
+        if let Some(pause) = pause.ok().filter(|_| self.ledger.lock().may_allow_more(now_s())) {
+            let _ = timeout(LISTING_INTERVAL, self.refresh(&self.open_payments, pause, lnd)).await;
         }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_slow_listing_delays_the_next_one_but_not_until_a_reached_cap_raises_an_alarm() {
-        assert_eq!(pause_after(Duration::from_millis(10)), LISTING_INTERVAL);
-        assert_eq!(pause_after(Duration::from_secs(3)), Duration::from_secs(60));
-        assert!(pause_after(CHECK_TIMEOUT) < Duration::from_secs(5 * 60));
+        true
     }
 }

@@ -1,3 +1,4 @@
+use super::ledger::DAY_S;
 use super::*;
 use bitcoin::hashes::{Hash as _, sha256};
 use bitcoin::secp256k1::{Secp256k1, SecretKey};
@@ -43,7 +44,14 @@ fn a_request_is_charged_its_amount_plus_fee_limit_or_refused_if_the_cost_is_uncl
     let cost = |request| claim(&request).map(|claim| claim.cost_msat);
     assert_eq!(cost(SendPaymentRequest { fee_limit_sat: 2, ..request(Some(5_000)) }).unwrap(), 7_000);
     assert_eq!(cost(SendPaymentRequest { amt: 3, fee_limit_msat: 1, ..request(None) }).unwrap(), 3_001);
+    let details = SendPaymentRequest {
+        payment_request: String::new(),
+        payment_hash: vec![1; 32].into(),
+        ..request(None)
+    };
+    assert_eq!(cost(SendPaymentRequest { amt: 3, fee_limit_sat: 1, ..details.clone() }).unwrap(), 4_000);
     for wrong in [
+        SendPaymentRequest { amp: true, ..details },
         SendPaymentRequest { fee_limit_msat: -1, ..request(Some(5_000)) },
         SendPaymentRequest { amt: i64::MAX, ..request(None) },
         SendPaymentRequest { amp: true, ..request(Some(5_000)) },

@@ -92,7 +92,7 @@ impl Default for LinkTiming {
 #[derive(Clone, Copy, Debug)]
 pub struct RescueConfig {
     /// Number of blocks before `incoming_expiry - 16` at which the alarm is raised (16 is LND's own broadcast delta).
-    /// Lower values count as 8. The default, 8, stands for 22 once the cluster's `margin_blocks` is at least 18.
+    /// Lower values count as the default, 8, which stands for 22 once the cluster's `margin_blocks` is at least 18.
     pub margin_blocks: BlockHeight,
     /// Whether to force-close the channel in addition to raising the alarm, if the macaroon permits it.
     pub force_close: bool,
@@ -101,7 +101,7 @@ pub struct RescueConfig {
 impl RescueConfig {
     /// Returns the margin that a value of `margin_blocks` stands for. `muxd init` has always written the default into the file.
     pub(super) fn margin(configured: BlockHeight, state: &State, key: &CircuitKey) -> BlockHeight {
-        let is_wide = configured == RESCUE_MARGIN_MIN && state.has_wide_margin(key);
+        let is_wide = configured <= RESCUE_MARGIN_MIN && state.has_wide_margin(key);
         if is_wide { RESCUE_MARGIN_WIDE } else { configured.max(RESCUE_MARGIN_MIN) }
     }
 }

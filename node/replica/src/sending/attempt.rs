@@ -1,14 +1,17 @@
 //! Sends and tracks one attempt, commits its end, and continues with the next attempt.
 
-use super::core::{self, Candidate, PaymentRecord, RequestDelivery, Verdict};
+use super::choice::{Choice, choose};
+use super::core::{self, PaymentRecord, RequestDelivery, Verdict};
 use super::draining::SendPermit;
 use super::nodes::{PayingNodeError, describe};
-use super::queue::{RESTRICTED, TriedGrants};
+use super::queue::TriedGrants;
 use super::quotes::Destination;
 use super::records::{self, failure};
 use super::slots::Grant;
-use super::{RETRY_PAUSE, Sender, blinded_hops};
+use super::timers::{CALL_TIMEOUT, POLL_INTERVAL, RETRY_PAUSE, SENDER_FIRST, SURVEY_LIMIT};
+use super::{Sender, blinded_hops};
 use crate::macaroon::expiry_caveat;
+use crate::payout_causes::Cause;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_raft::invariants::{self, precondition};
@@ -18,40 +21,15 @@ use mux_raft::machine::sending::{
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, Scope};
+use muxd_common::input::amount::format_amount;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::{HOLDS_CALL, PaymentClient, is_refusal};
 use std::sync::OnceLock;
-use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
-/// The interval between calls that read an unclear attempt's record. It grows with every [`POLLS_PER_INTERVAL`]
-/// payments in flight, because those that wait for HTLC slots have no record.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The poll interval grows with each this many payments in flight, because those that wait for HTLC slots have no record.
 const POLLS_PER_INTERVAL: usize = 100;
-
-/// How long a replica leaves a failure for lack of a route to the sender, which alone knows whether it restricted the
-/// request and can try again with more.
-const SENDER_FIRST: Duration = Duration::from_millis(500);
-
-/// The time that LND has to return a record.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// An attempt, and what the process that planned it knows about its node.
-#[derive(Clone, Copy)]
-pub(super) struct PlannedAttempt {
-    request: AttemptRequest,
-    /// Whether the node has reported another client's payment of the hash.
-    has_payment: bool,
-}
-
-impl From<AttemptRequest> for PlannedAttempt {
-    fn from(request: AttemptRequest) -> Self {
-        Self { request, has_payment: false }
-    }
-}
 
 /// The state of one attempt on this replica.
 struct AttemptTracker<'a> {
@@ -73,19 +51,18 @@ impl Sender {
     pub(super) async fn drive(
         &self,
         hash: PaymentHash,
-        mut attempt: PlannedAttempt,
+        mut request: AttemptRequest,
         mut permit: Option<SendPermit>,
     ) {
         let mut tried = TriedGrants::new();
         let counted =
             permit.as_ref().and_then(|_| self.read(|state| Some(state.payment_in_flight(&hash)?.root_key)));
         loop {
-            let PlannedAttempt { request, has_payment } = attempt;
             let closed = self.watches.lock().track(hash, request.tag);
             let (mut fate, tried) = (RequestDelivery::Pending, tried.entry(request.node).or_default());
-            if has_payment {
+            if request.only_tracks() {
                 // Nothing is sent, and only the node's record can end the attempt, so that no other node pays.
-                (fate, permit) = (RequestDelivery::Refused(core::OTHER_CLIENT.into()), None);
+                (fate, permit) = (RequestDelivery::Refused(Cause::OtherClient.failure()), None);
             }
             let sent_msat = &OnceLock::new();
             let tracker =
@@ -98,7 +75,9 @@ impl Sender {
             }
             // A replica that is shutting down leaves the next attempt to the others, if LND shows them the failure.
             permit = match &outcome {
-                Outcome::Failed(failure) if failure.reason == FailureReason::Refused => {
+                Outcome::Failed(failure)
+                    if failure.reason == FailureReason::Refused || Cause::of(failure) == Cause::TooSlow =>
+                {
                     Some(self.permits.force())
                 }
                 _ => self.permits.take(),
@@ -108,21 +87,21 @@ impl Sender {
             }
             let ended = (outcome, sent_msat.get().copied());
             let Some(next) = self.advance(&hash, request.tag, ended).await else { return };
-            attempt = next;
+            request = next;
         }
     }
 
     /// Ends an attempt, and returns the next one if this process has committed it.
-    pub(super) async fn advance(
+    async fn advance(
         &self,
         hash: &PaymentHash,
         tag: AttemptTag,
         (outcome, sent_msat): (Outcome, Option<Msat>),
-    ) -> Option<PlannedAttempt> {
+    ) -> Option<AttemptRequest> {
         let closed = self.watches.lock().track(*hash, tag);
         let next = closed.run_until_cancelled(Box::pin(self.plan_next(hash, tag, &outcome))).await?;
-        self.end_attempt(hash, tag, (outcome, sent_msat), next.map(|next| next.request)).await;
-        next.filter(|next| self.open_payment(hash, next.request.tag).is_some())
+        self.end_attempt(hash, tag, (outcome, sent_msat), next).await;
+        next.filter(|next| self.open_payment(hash, next.tag).is_some())
     }
 
     /// Returns a payment if its open attempt has this tag.
@@ -142,25 +121,27 @@ impl Sender {
         hash: &PaymentHash,
         tag: AttemptTag,
         outcome: &Outcome,
-    ) -> Option<PlannedAttempt> {
+    ) -> Option<AttemptRequest> {
         let Outcome::Failed(failure) = outcome else { return None };
         let mut payment = self.open_payment(hash, tag)?;
         let (left_ms, started) =
-            (payment.retry_until_ms.checked_sub(self.read(State::time_ms))?, Instant::now());
-        let destination = Destination::of(&payment.order.payment_request.parse().ok()?, payment.amount_msat);
+            (payment.retry_until_ms.saturating_sub(self.read(State::time_ms)), Instant::now());
+        let destination = Destination::of_payment(&payment)?;
         let is_path_failure = failure.reason == FailureReason::Error && !destination.paths.is_empty();
         if !is_path_failure && !core::is_retryable(&payment, failure.reason) {
             return None;
         }
         payment.attempts.last_mut()?.failure = Some(failure.clone());
-        let left = Duration::from_millis(left_ms);
-        let Candidate { node, has_payment, .. } =
-            self.next_node(hash, &destination, &payment.attempts, left).await?;
-        let left_ms = u64::try_from(left.saturating_sub(started.elapsed()).as_millis()).ok()?;
-        Some(PlannedAttempt {
-            request: core::plan(node, self.new_tag(), self.now_ms(), left_ms),
-            has_payment,
-        })
+        let survey = self.survey(hash, &destination, &payment.attempts).await;
+        match choose(&survey.candidates, &destination.paths, &payment.attempts)? {
+            Choice::Track(node) => Some(AttemptRequest::tracking(node, self.new_tag())),
+            Choice::Send(node) => {
+                let left_ms = left_ms
+                    .checked_sub(started.elapsed().as_millis().try_into().ok()?)
+                    .filter(|ms| *ms > 0)?;
+                Some(core::plan(node, self.new_tag(), self.now_ms(), left_ms))
+            }
+        }
     }
 
     /// Proposes the end of an attempt until the applied state shows that it has ended.
@@ -181,7 +162,7 @@ impl Sender {
             let end = self.end_command(command.clone(), sent_msat);
             if failure.is_some() && self.read(State::needs_payment_reconciliation) {
                 sleep(POLL_INTERVAL).await;
-            } else if self.propose(end, Instant::now() + COMMIT_TIMEOUT).await.is_err() {
+            } else if self.propose(end, Instant::now() + CALL_TIMEOUT).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             } else if let Some(why) = &failure {
                 tracing::info!(payment_hash = %hash, "an attempt of an outgoing payment failed: {why}");
@@ -211,12 +192,23 @@ impl AttemptTracker<'_> {
             if matches!(failure.reason, FailureReason::NoRoute | FailureReason::InsufficientBalance));
         if lacks_route && let Some(grant) = self.restriction {
             self.tried.push(grant);
-            return Outcome::Failed(failure(FailureReason::Refused, RESTRICTED));
+            return Outcome::Failed(Cause::Restricted.failure());
         }
         if lacks_route && !is_sender {
             sleep(SENDER_FIRST).await;
         }
-        outcome
+        let is_vague = matches!(&outcome, Outcome::Failed(failure) if Cause::of(failure) == Cause::NoRoute);
+        is_vague
+            .then(|| self.sender.read(|state| self.name_fee_limit(state)))
+            .flatten()
+            .map_or(outcome, Outcome::Failed)
+    }
+
+    fn name_fee_limit(&self, state: &State) -> Option<Failure> {
+        let payment = state.payment_in_flight(&self.hash)?;
+        let budget_msat = state.budgets().get(&payment.root_key)?.limits.fee_max(payment.amount_msat);
+        let cause = if payment.fee_limit_msat < budget_msat { Cause::CallerFee } else { Cause::BudgetFee };
+        Some(cause.failure_with(&format!(" of {}", format_amount(payment.fee_limit_msat.0))))
     }
 
     async fn prove(&mut self, permit: Option<SendPermit>) -> Outcome {
@@ -278,18 +270,18 @@ impl AttemptTracker<'_> {
         let is_safe = Box::pin(self.has_safe_paths(&message.payment_request)).await;
         match is_safe {
             Ok(true) => {}
-            Ok(false) => return self.end_refused(blinded_hops::UNSAFE.into()).await,
-            Err(why) => return Some(Outcome::Failed(failure(FailureReason::Refused, why))),
+            Ok(false) => return self.end_refused(refused(blinded_hops::UNSAFE)).await,
+            Err(cause) => return Some(Outcome::Failed(cause.failure())),
         }
         let turn = self.sender.wait_for_slots((&payment, &self.request), &mut message, self.tried);
         let turn = Box::pin(turn).await;
         match turn {
             Ok(restriction) => self.restriction = restriction,
-            Err(why) => return self.end_refused(why.into()).await,
+            Err(why) => return self.end_refused(why).await,
         }
-        let deadline = core::deadline(&self.request);
+        let (deadline, sent_at) = (core::deadline(&self.request), Instant::now());
         match timeout(deadline, client.try_send(message, deadline)).await.ok()? {
-            Ok(None) => return Some(Outcome::Failed(failure(FailureReason::Refused, core::UNREACHABLE))),
+            Ok(None) => return Some(Outcome::Failed(Cause::Unreachable.failure())),
             Ok(Some(response)) => {
                 let _permit = Some(permit).filter(|_| !response.metadata().contains_key(HOLDS_CALL));
                 match self.follow(Verdict::NeedsCutoff, response.into_inner()).await {
@@ -297,24 +289,35 @@ impl AttemptTracker<'_> {
                     _ => self.doubt("the connection to the front node broke"),
                 }
             }
-            Err(status) if is_refusal(&status) => return self.end_refused(describe(&status)).await,
+            Err(status) if is_refusal(&status) => {
+                let why = match records::refusal(&payment, &status) {
+                    // The macaroon may have expired meanwhile, so the node gets another attempt.
+                    why if sent_at.elapsed() > SURVEY_LIMIT
+                        && Cause::of(&why) == Cause::Other(FailureReason::Refused) =>
+                    {
+                        Cause::TooSlow.failure_with(&format!(": {}", status.message()))
+                    }
+                    why => why,
+                };
+                return self.end_refused(why).await;
+            }
             Err(status) => self.doubt(&describe(&status)),
         }
         None
     }
 
-    async fn has_safe_paths(&self, payment_request: &str) -> Result<bool, &'static str> {
+    async fn has_safe_paths(&self, payment_request: &str) -> Result<bool, Cause> {
         let paths = match payment_request.parse::<ForeignInvoice>() {
             Ok(invoice) if !invoice.blinded_paths.is_empty() => invoice.blinded_paths,
             _ => return Ok(true),
         };
         let client = self.sender.nodes().and_then(|nodes| nodes.link_client(&self.request.node));
-        let client = &client.ok_or(core::UNREACHABLE)?;
+        let client = &client.ok_or(Cause::Unreachable)?;
         blinded_hops::are_safe(&paths, move |key| async move { client.node_info(&key, false).await }).await
     }
 
     /// Returns the outcome after a refusal, of which only this process knows. Another client may have paid the hash.
-    async fn end_refused(&mut self, why: String) -> Option<Outcome> {
+    async fn end_refused(&mut self, why: Failure) -> Option<Outcome> {
         self.fate = RequestDelivery::Refused(why);
         match timeout(CALL_TIMEOUT, self.track()).await {
             Ok(Ok(Verdict::Ended(outcome))) => Some(outcome),
@@ -349,22 +352,33 @@ impl AttemptTracker<'_> {
         let sent_msat = record.as_ref().and_then(records::sent_msat);
         let record = record
             .map(|record| PaymentRecord { tag: self.sender.own_tag(&record), ..records::record(record) });
-        let is_logged = self.sender.read(|state| {
-            state
-                .payment_in_flight(&self.hash)
-                .and_then(OutgoingPayment::open_attempt)
-                .is_some_and(|open| open.is_seen)
+        let found = record.as_ref().and_then(|record| record.tag);
+        let (is_logged, is_of_payment, is_restored, is_owned) = self.sender.read(|state| {
+            let payment = state.payment_in_flight(&self.hash);
+            let mut attempts = payment.iter().flat_map(|payment| &payment.attempts);
+            (
+                payment.and_then(OutgoingPayment::open_attempt).is_some_and(|open| open.is_seen),
+                attempts.any(|attempt| Some(attempt.request.tag) == found),
+                state.needs_payment_reconciliation(),
+                payment.is_some_and(|payment| payment.owner().is_some()),
+            )
         });
-        let is_other_attempt =
-            record.as_ref().and_then(|record| record.tag).is_some_and(|other| other != tag);
-        if is_other_attempt && self.may_have_another_sender() {
+        // After the backup, the original cluster may have made a further attempt. If that was for another application, its
+        // success must not be recorded for the owner in the backup, which would hide it from its sender.
+        let is_later = is_restored && found.is_some_and(|other| other != tag);
+        if is_later && is_owned {
             return Verdict::Unclear(
                 "the original cluster sent this hash again: run `muxcli payment reconcile`",
             );
         }
         let mut watches = self.sender.watches.lock();
-        let is_seen = watches.note_record(tag, record.as_ref().is_some_and(|record| record.tag == Some(tag)));
-        let verdict = core::judge((&self.hash, tag), is_seen || is_logged, &self.fate, record);
+        let is_seen = watches.note_record(tag, found == Some(tag));
+        let verdict = core::judge(
+            (&self.hash, tag),
+            (is_seen || is_logged, is_of_payment || is_later),
+            &self.fate,
+            record,
+        );
         match &verdict {
             Verdict::Confirmed => watches.confirm(tag),
             Verdict::Unclear(why) => watches.doubt(tag, why),
@@ -374,15 +388,6 @@ impl AttemptTracker<'_> {
             Verdict::Ended(_) | Verdict::NeedsCutoff => {}
         }
         verdict
-    }
-
-    /// Returns whether another application may have sent the hash after the backup. Its success must not be recorded
-    /// for the owner in the backup, which would hide it from its sender.
-    fn may_have_another_sender(&self) -> bool {
-        self.sender.read(|state| {
-            state.needs_payment_reconciliation()
-                && state.payment_in_flight(&self.hash).is_some_and(|payment| payment.owner().is_some())
-        })
     }
 
     async fn is_cut_off(&self) -> bool {

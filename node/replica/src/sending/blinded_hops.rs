@@ -3,18 +3,15 @@
 //! LND also searches for channels to a blinded hop. If the receiver names a real node there, LND can find a route that
 //! does not match the path. It then panics or leaves the payment in flight (`newRoute` in routing/pathfind.go).
 
-use super::core::UNREACHABLE;
+use super::timers::LOOKUP_TIMEOUT;
+use crate::payout_causes::Cause;
 use futures::future::join_all;
 use mux_proto::lndapi::lnrpc::BlindedPaymentPath;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndError, Refusal};
 use muxd_lightning::wrapper::are_separate;
-use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Code;
-
-/// The request's macaroon must still be valid after the lookups.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) const UNSAFE: &str = "a blinded hop of the invoice repeats a key or names a real node, which LND cannot \
     pay safely: ask for another invoice";
@@ -23,10 +20,10 @@ pub(super) const UNSAFE: &str = "a blinded hop of the invoice repeats a key or n
 pub(super) async fn are_safe<T, F: Future<Output = Result<T, LndError>>>(
     paths: &[BlindedPaymentPath],
     look_up: impl Fn(NodePubkey) -> F,
-) -> Result<bool, &'static str> {
+) -> Result<bool, Cause> {
     let Some(keys) = blinded_keys(paths) else { return Ok(false) };
     let lookups = join_all(keys.into_iter().map(look_up));
-    for found in timeout(LOOKUP_TIMEOUT, lookups).await.map_err(|_| UNREACHABLE)? {
+    for found in timeout(LOOKUP_TIMEOUT, lookups).await.map_err(|_| Cause::Unreachable)? {
         match found {
             Ok(_) => return Ok(false),
             Err(LndError::Rpc { code: Code::NotFound, .. }) => {}
@@ -35,7 +32,7 @@ pub(super) async fn are_safe<T, F: Future<Output = Result<T, LndError>>>(
                 tracing::warn!("paying over blinded paths without checking their hops: {why}");
                 break;
             }
-            Err(_) => return Err(UNREACHABLE),
+            Err(_) => return Err(Cause::Unreachable),
         }
     }
     Ok(true)
@@ -78,7 +75,7 @@ mod tests {
             ([7, 8, REAL], Ok(false)),
             ([7, 8, 8], Ok(false)),
             ([7, 8, FORBIDDEN], Ok(true)),
-            ([7, 8, SILENT], Err(UNREACHABLE)),
+            ([7, 8, SILENT], Err(Cause::Unreachable)),
         ] {
             let hop = |byte: u8| BlindedHop { blinded_node: vec![byte; 33].into(), ..Default::default() };
             let blinded_path = Some(BlindedPath { blinded_hops: keys.map(hop).into(), ..Default::default() });

@@ -1,23 +1,13 @@
-//! The pure rules of sending: when an attempt has ended, and where to try next.
+//! The pure rules of sending: when an attempt has ended, and whether another may follow.
 
-use super::queue::{RESTRICTED, WAITED};
+use super::records::failure;
 use mux_raft::invariants::precondition;
 use mux_raft::machine::sending::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, Success,
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{NodePubkey, PaymentHash};
-use muxd_front_node::PROXY_STOPS;
-use std::cmp::Reverse;
 use std::time::Duration;
-
-pub(super) const UNREACHABLE: &str = "the front node is unreachable";
-
-/// The explanation of a first attempt that was never sent. Later attempts recognize it by its text.
-pub(super) const TOO_SLOW: &str = "the front node did not answer in time";
-
-/// The explanation of an attempt that only tracked another client's payment. Later attempts recognize it by its text.
-pub(super) const OTHER_CLIENT: &str = "another client's payment of the invoice failed on the front node";
 
 /// How long LND accepts a request's macaroon. LND's clock may be ahead of the replica's by almost this much.
 pub(super) const VALID_MS: u64 = 10_000;
@@ -44,7 +34,7 @@ pub(super) fn plan(node: NodePubkey, tag: AttemptTag, now_ms: u64, left_ms: u64)
 
 /// Returns a request's gRPC deadline. LND starts it before it checks the macaroon, and checks it before each HTLC.
 pub(super) fn deadline(request: &AttemptRequest) -> Duration {
-    precondition!(!is_adopted(request), "an adopted request is never sent again");
+    precondition!(!request.only_tracks(), "such a request is never sent");
     Duration::from_secs(request.timeout_s.into()) + Duration::from_millis(REPORT_MS)
 }
 
@@ -53,8 +43,8 @@ pub(super) fn deadline(request: &AttemptRequest) -> Duration {
 pub(super) enum RequestDelivery {
     /// The request may still reach LND.
     Pending,
-    /// LND answered the request with this error.
-    Refused(String),
+    /// The request was refused, or never sent.
+    Refused(Failure),
     /// LND's clock has passed the request's cutoff.
     CutOff,
 }
@@ -91,20 +81,18 @@ pub(super) enum Verdict {
     Unclear(&'static str),
 }
 
-/// Decides what LND's record, or its absence, proves. `is_seen` says that LND once had a record with the tag.
+/// Decides what LND's record, or its absence, proves. `is_seen` says that LND once had a record with the tag, and
+/// `is_of_payment` that the record is of any attempt of this payment.
 pub(super) fn judge(
     (hash, tag): (&PaymentHash, AttemptTag),
-    is_seen: bool,
+    (is_seen, is_of_payment): (bool, bool),
     fate: &RequestDelivery,
     record: Option<PaymentRecord>,
 ) -> Verdict {
     let is_own = record.as_ref().is_some_and(|record| record.tag == Some(tag));
-    let is_cluster = record.as_ref().is_some_and(|record| record.tag.is_some());
-    let failed =
-        |reason, detail: &str| Verdict::Ended(Outcome::Failed(super::records::failure(reason, detail)));
     match record.map(|record| record.status) {
         Some(RecordStatus::Succeeded(success)) if success.preimage.payment_hash() == *hash => {
-            Verdict::Ended(Outcome::Succeeded(Success { is_foreign: !is_cluster, ..success }))
+            Verdict::Ended(Outcome::Succeeded(Success { is_foreign: !is_of_payment, ..success }))
         }
         Some(RecordStatus::Succeeded(_) | RecordStatus::Invalid) => {
             Verdict::Unclear("LND's record is invalid")
@@ -122,41 +110,13 @@ pub(super) fn judge(
             Verdict::Unclear("LND's record of the payment was deleted or replaced")
         }
         Some(RecordStatus::Failed(_)) | None => match fate {
-            RequestDelivery::Refused(why) => failed(FailureReason::Refused, why),
+            RequestDelivery::Refused(why) => Verdict::Ended(Outcome::Failed(why.clone())),
             RequestDelivery::Pending if !planted(Mutant::SendSkipsFence) => Verdict::NeedsCutoff,
-            RequestDelivery::Pending | RequestDelivery::CutOff => {
-                failed(FailureReason::Fenced, "the request did not reach the front node")
-            }
+            RequestDelivery::Pending | RequestDelivery::CutOff => Verdict::Ended(Outcome::Failed(failure(
+                FailureReason::Fenced,
+                "the request did not reach the front node",
+            ))),
         },
-    }
-}
-
-/// A paying node that has just answered a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Candidate {
-    pub(super) node: NodePubkey,
-    /// Whether its chain backend has just answered too.
-    pub(super) is_confirmed: bool,
-    /// What the node can send, less its payments in flight, and whether that covers the amount.
-    pub(super) sendable_msat: u64,
-    pub(super) has_balance: bool,
-    /// The estimated routing fee, if the node is known to have a route.
-    pub(super) fee_msat: Option<u64>,
-    /// Whether the node's record of the hash is in flight or has succeeded.
-    pub(super) has_payment: bool,
-}
-
-impl Candidate {
-    /// A node that has not answered yet.
-    pub(super) const fn unknown(node: NodePubkey) -> Self {
-        Self {
-            node,
-            is_confirmed: false,
-            sendable_msat: 0,
-            has_balance: false,
-            fee_msat: None,
-            has_payment: false,
-        }
     }
 }
 
@@ -177,41 +137,10 @@ pub(super) fn is_retryable(payment: &OutgoingPayment, reason: FailureReason) -> 
     }
 }
 
-/// Chooses the node for the attempt after `failed`: by health, then the least tried, then by fee and balance.
-///
-/// The balance is a few seconds old, so it excludes no node. LND refuses at once if it is too low.
-pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<NodePubkey> {
-    // No other node may pay a hash that a client of this node is paying. The attempt will track that payment.
-    if let Some(paying) = candidates.iter().find(|candidate| candidate.has_payment) {
-        return Some(paying.node);
-    }
-    let was_unsent = |attempt: &Attempt| {
-        attempt
-            .failure
-            .as_ref()
-            .is_some_and(|failure| [WAITED, TOO_SLOW, OTHER_CLIENT].contains(&&*failure.detail))
-    };
-    let at = |node| failed.iter().filter(move |attempt| attempt.request.node == node && !was_unsent(attempt));
-    let was_interrupted = |attempt: &Attempt| {
-        attempt.failure.as_ref().is_some_and(|Failure { reason, detail }| match reason {
-            FailureReason::Refused => {
-                detail == UNREACHABLE || detail == RESTRICTED || detail.ends_with(PROXY_STOPS)
-            }
-            _ => matches!(reason, FailureReason::Timeout | FailureReason::Canceled),
-        })
-    };
-    let usable = candidates.iter().filter(|candidate| at(candidate.node).all(was_interrupted));
-    let best = usable.min_by_key(|one| {
-        let cost = (!one.has_balance, one.fee_msat.unwrap_or(u64::MAX), Reverse(one.sendable_msat));
-        (!one.is_confirmed, at(one.node).count(), cost)
-    });
-    best.map(|candidate| candidate.node)
-}
-
 /// Panics unless the attempts of a payment in flight follow the rules above.
 pub(super) fn check_invariants(payment: &OutgoingPayment) {
     for (at, Attempt { request, .. }) in payment.attempts.iter().enumerate() {
-        if is_adopted(request) {
+        if request.only_tracks() {
             continue;
         }
         let deadline_ms =
@@ -232,10 +161,5 @@ pub(super) fn check_invariants(payment: &OutgoingPayment) {
     }
 }
 
-/// Returns whether the cluster before a restore sent this request, whose times are therefore unknown.
-const fn is_adopted(request: &AttemptRequest) -> bool {
-    request.timeout_s == 0
-}
-
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -1,15 +1,13 @@
 //! Notes the sends that are declined without a record, in at most one Raft entry per second and budget.
 
-use super::{RETRY_PAUSE, Sender};
+use super::Sender;
+use super::timers::{CALL_TIMEOUT, RETRY_PAUSE};
 use mux_raft::machine::level;
 use mux_raft::machine::sending::{DECLINED_MAX, SendingCommand};
 use mux_raft::types::{ApplicationId, PaymentHash, Scope};
 use muxd_common::task;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 
 /// The most hashes in one note, which must fit into an entry of 7 KB.
 const NOTE_MAX: usize = 1_500;
@@ -47,7 +45,7 @@ impl Sender {
                 };
                 let command = SendingCommand::NoteDeclined { root_key, hashes };
                 // Meanwhile, later sends wait for the next note.
-                while let Err(error) = sender.commit(command.clone(), Instant::now() + COMMIT_WITHIN).await {
+                while let Err(error) = sender.commit(command.clone(), Instant::now() + CALL_TIMEOUT).await {
                     tracing::debug!(root_key, %error, "could not note declined sends yet");
                     sleep(RETRY_PAUSE).await;
                 }

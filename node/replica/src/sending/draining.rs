@@ -6,7 +6,6 @@
 use super::Sender;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -16,7 +15,6 @@ pub(super) struct SendPermit(#[expect(dead_code, reason = "it is only dropped")]
 #[derive(Default)]
 pub(super) struct SendPermits {
     tracker: TaskTracker,
-    closed: CancellationToken,
 }
 
 impl SendPermits {
@@ -29,18 +27,12 @@ impl SendPermits {
     pub(super) fn force(&self) -> SendPermit {
         SendPermit(self.tracker.token())
     }
-
-    /// Waits until the replica is shutting down.
-    pub(super) async fn closed(&self) {
-        self.closed.cancelled().await;
-    }
 }
 
 impl Sender {
     /// Starts no more payments.
     pub fn begin_drain(&self) {
         self.permits.tracker.close();
-        self.permits.closed.cancel();
     }
 
     /// Waits for this process's requests, after [`Self::begin_drain`]. Returns how many are left at the deadline.

@@ -1,7 +1,8 @@
 //! Declares that only the cluster pays through a node, after adopting what other clients have paid there.
 
 use super::core::RecordStatus;
-use super::reconcile::{CALL_TIMEOUT, new_payment};
+use super::reconcile::new_payment;
+use super::timers::PAGE_TIMEOUT;
 use super::{SendError, Sender, not_reconciled, records};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use mux_proto::lndapi::lnrpc::Payment;
@@ -18,7 +19,7 @@ impl Sender {
     /// Returns the number of adopted payments. The call is safe to repeat.
     pub async fn set_exclusive(&self, node: NodePubkey, is_exclusive: bool) -> Result<u64, SendError> {
         let adopted = if is_exclusive { self.adopt_all_foreign(node).await? } else { 0 };
-        self.commit(SendingCommand::SetExclusive { node, is_exclusive }, Instant::now() + CALL_TIMEOUT)
+        self.commit(SendingCommand::SetExclusive { node, is_exclusive }, Instant::now() + PAGE_TIMEOUT)
             .await?;
         Ok(adopted)
     }
@@ -27,18 +28,15 @@ impl Sender {
         if self.read(State::needs_payment_reconciliation) {
             return Err(not_reconciled());
         }
-        let (mut offset, mut adopted) = (0, 0);
-        loop {
-            let page =
-                self.list(&node, offset).await.map_err(|why| self.unreadable(&node, &why.to_string()))?;
-            let Some(last) = page.iter().map(|payment| payment.payment_index).max() else {
-                return Ok(adopted);
-            };
-            offset = last;
+        let (mut history, mut adopted) = (self.history(node), 0);
+        while let Some(page) =
+            history.next_page().await.map_err(|why| self.unreadable(&node, &why.to_string()))?
+        {
             let adoptions = stream::iter(page).map(|payment| Box::pin(self.adopt_foreign(node, payment)));
             let results: Vec<_> = adoptions.buffer_unordered(CONCURRENT_MAX).try_collect().await?;
             adopted += results.into_iter().map(u64::from).sum::<u64>();
         }
+        Ok(adopted)
     }
 
     /// Records a payment that has not failed, unless the cluster knows it. Returns whether it did.
@@ -70,14 +68,14 @@ impl Sender {
         if is_covered().await? {
             return Ok(false);
         }
-        self.commit(SendingCommand::AdoptForeign { payment, node }, Instant::now() + CALL_TIMEOUT).await?;
+        self.commit(SendingCommand::AdoptForeign { payment, node }, Instant::now() + PAGE_TIMEOUT).await?;
         if !is_covered().await? {
             return Err(SendError::Refused(format!("payment {hash} changed during its adoption: try again")));
         }
         if let RecordStatus::Succeeded(success) = status {
             let outcome = Outcome::Succeeded(Success { is_foreign: true, ..success });
             let end = SendingCommand::EndAttempt { hash, tag, outcome, next: None };
-            self.commit(end, Instant::now() + CALL_TIMEOUT).await?;
+            self.commit(end, Instant::now() + PAGE_TIMEOUT).await?;
         }
         Ok(true)
     }
@@ -107,26 +105,12 @@ fn covers(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_raft::machine::sending::{PaymentEnd, PaymentOrder};
-    use mux_raft::types::{ApplicationId, Msat, PaymentHash, Preimage};
+    use mux_raft::types::{ApplicationId, Msat, Preimage};
 
     fn paid(root_key: u64, is_foreign: bool) -> OutgoingPayment {
         let success =
             Success { preimage: Preimage([1; 32]), fee_msat: Msat::ZERO, htlcs: Vec::new(), is_foreign };
-        let outcome = Outcome::Succeeded(success);
-        OutgoingPayment {
-            hash: PaymentHash([1; 32]),
-            id: AttemptTag([1; 16]),
-            index: 1,
-            root_key,
-            order: PaymentOrder::default(),
-            amount_msat: Msat(1_000),
-            fee_limit_msat: Msat::ZERO,
-            created_at_ms: 0,
-            retry_until_ms: 0,
-            attempts: Vec::new(),
-            end: Some(PaymentEnd { sequence: 2, time_ms: 0, archived_at_ms: 0, outcome }),
-        }
+        crate::sending::core::tests::payment(root_key, Some(Outcome::Succeeded(success)))
     }
 
     #[test]

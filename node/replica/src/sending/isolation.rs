@@ -84,30 +84,18 @@ impl Sender {
 
 #[cfg(test)]
 mod tests {
-    use super::super::core::plan;
+    use super::super::core::{plan, tests::payment};
     use super::*;
     use PaymentStatus::{Failed, InFlight, Succeeded};
-    use mux_raft::machine::sending::{Attempt, AttemptTag, PaymentOrder};
-    use mux_raft::types::Msat;
+    use mux_raft::machine::sending::{Attempt, AttemptTag};
     use muxd_front_node::TAG_RECORD;
 
     #[test]
     fn a_live_record_is_hidden_only_if_it_is_an_attempt_of_another_application() {
         let [caller, other] = [1, 2].map(|id| ApplicationId::new(id).unwrap());
         let request = plan(NodePubkey([2; 33]), AttemptTag([1; 16]), 0, 0);
-        let hidden = Some(OutgoingPayment {
-            hash: PaymentHash([1; 32]),
-            id: request.tag,
-            index: 1,
-            root_key: other.budget_key(),
-            order: PaymentOrder::default(),
-            amount_msat: Msat(1_000),
-            fee_limit_msat: Msat::ZERO,
-            created_at_ms: 0,
-            retry_until_ms: 0,
-            attempts: vec![Attempt { request, is_seen: true, failure: None }],
-            end: None,
-        });
+        let attempts = vec![Attempt { request, is_seen: true, failure: None }];
+        let hidden = Some(OutgoingPayment { attempts, ..payment(other.budget_key(), None) });
         let view = HashView { latest: None, follows: 1, hidden, scope: Scope::Application(caller) };
         for (tag, expected) in [(Some(1_u8), [true; 3]), (Some(9), [false, false, true]), (None, [false; 3])]
         {

@@ -1,14 +1,43 @@
-//! Reads the paying nodes' own records for the check of the books, with the permissions of a tracking macaroon.
+//! Reads the paying nodes' own records with the permissions of a tracking macaroon.
 
 use super::Sender;
 use super::nodes::PayingNodeError;
-use super::reconcile::{CALL_TIMEOUT, PAGE_SIZE};
+use super::timers::PAGE_TIMEOUT;
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_front_node::NodeKind;
 use tokio::time::timeout;
 
+const PAGE_SIZE: u64 = 1_000;
+
+/// Reads all payments of a node, oldest first. The status shows its progress until it is dropped.
+pub(super) struct History<'a> {
+    sender: &'a Sender,
+    node: NodePubkey,
+    offset: u64,
+}
+
+impl History<'_> {
+    pub(super) async fn next_page(&mut self) -> Result<Option<Vec<Payment>>, PayingNodeError> {
+        let page = self.sender.page(&self.node, self.offset, false).await?;
+        let Some(last) = page.iter().map(|payment| payment.payment_index).max() else { return Ok(None) };
+        self.offset = last;
+        *self.sender.read_counts.lock().entry(self.node).or_default() += page.len() as u64;
+        Ok(Some(page))
+    }
+}
+
+impl Drop for History<'_> {
+    fn drop(&mut self) {
+        self.sender.read_counts.lock().remove(&self.node);
+    }
+}
+
 impl Sender {
+    pub(super) const fn history(&self, node: NodePubkey) -> History<'_> {
+        History { sender: self, node, offset: 0 }
+    }
+
     /// Returns the LND nodes of the cluster that have a paying macaroon, even if they may no longer pay. Core Lightning
     /// nodes never pay for the cluster.
     pub fn nodes_with_payments(&self) -> Vec<NodePubkey> {
@@ -27,14 +56,23 @@ impl Sender {
         node: &NodePubkey,
         index_offset: u64,
     ) -> Result<Vec<Payment>, PayingNodeError> {
+        self.page(node, index_offset, true).await
+    }
+
+    async fn page(
+        &self,
+        node: &NodePubkey,
+        index_offset: u64,
+        reversed: bool,
+    ) -> Result<Vec<Payment>, PayingNodeError> {
         let request = ListPaymentsRequest {
             include_incomplete: true,
             index_offset,
             max_payments: PAGE_SIZE,
-            reversed: true,
+            reversed,
             ..ListPaymentsRequest::default()
         };
-        let page = timeout(CALL_TIMEOUT, self.client(node).await?.list(request)).await;
+        let page = timeout(PAGE_TIMEOUT, self.client(node).await?.list(request)).await;
         Ok(page.map_err(|_| PayingNodeError::Silent)??.payments)
     }
 
@@ -45,7 +83,7 @@ impl Sender {
         hash: &PaymentHash,
     ) -> Result<Option<Payment>, PayingNodeError> {
         let client = self.client(node).await?;
-        let found = timeout(CALL_TIMEOUT, client.track(hash)).await;
+        let found = timeout(PAGE_TIMEOUT, client.track(hash)).await;
         Ok(found.map_err(|_| PayingNodeError::Silent)??.map(|(record, _)| record))
     }
 }

@@ -4,9 +4,8 @@ use super::probes::Probes;
 use super::quotes::{Destination, Quotes};
 use crate::definition::{Definition, Effective};
 use crate::link::{FenceView, FrontNodeView, Links, ListedChannel};
-use futures::future::join_all;
+use crate::payout_causes::Cause;
 use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_raft::consensus::{Consensus, StateCell};
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNodeMode;
@@ -19,29 +18,11 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
-
-/// How long a lookup waits for the other nodes once one has answered.
-pub(super) const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's record of a payment hash with its later updates, or why the node did not answer.
 pub type NodeRecord = Result<Option<(Payment, Streaming<Payment>)>, PayingNodeError>;
-
-/// Returns whether a node has reported a payment that is in flight or has succeeded.
-pub(super) fn has_payment(record: &NodeRecord) -> bool {
-    matches!(record, Ok(Some((payment, _))) if payment.status() != PaymentStatus::Failed)
-}
-
-/// The result of asking a node for its record.
-pub(super) struct Lookup {
-    pub(super) node: NodePubkey,
-    pub(super) record: NodeRecord,
-    ended_at: Instant,
-}
 
 /// Why a call to a paying node failed.
 // Not `anyhow`, which may capture a backtrace: every payment meets this error while one of the nodes is down.
@@ -54,7 +35,7 @@ pub enum PayingNodeError {
     #[error("this replica has no paying macaroon for the front node")]
     NotConfigured,
     /// The link to the node is down.
-    #[error("{}", super::core::UNREACHABLE)]
+    #[error("{}", Cause::Unreachable.failure().detail)]
     Unreachable,
     /// The paying macaroon cannot be read or parsed.
     #[error("cannot use the paying macaroon {}: {why}", .path.display())]
@@ -155,66 +136,17 @@ impl PayingNodes {
             .unwrap_or_default()
     }
 
-    /// Reads the record of a hash from several nodes at once. Waits until one of `awaited` has answered, all of them
-    /// have failed, any node has reported a payment or the wait is `interrupted`, and then [`STRAGGLER_TIMEOUT`] for the
-    /// others. Ends `within` in any case.
-    pub(super) async fn records(
+    /// Reads a node's record of a hash by `end`.
+    pub(super) async fn record(
         &self,
-        nodes: Vec<NodePubkey>,
-        awaited: &[NodePubkey],
+        node: NodePubkey,
         hash: &PaymentHash,
-        within: Duration,
-        interrupted: &CancellationToken,
-    ) -> Vec<Lookup> {
-        let answered = &interrupted.child_token();
-        let pending = &AtomicUsize::new(nodes.iter().filter(|node| awaited.contains(node)).count());
-        if pending.load(Ordering::Relaxed) == 0 {
-            answered.cancel();
-        }
-        let read = |node| async move {
-            let waited = timeout(within, async {
-                answered.cancelled().await;
-                sleep(STRAGGLER_TIMEOUT).await;
-            });
-            let record = tokio::select! {
-                biased;
-                record = self.record(&node, hash) => record,
-                _ = waited => Err(PayingNodeError::Silent),
-            };
-            let ends_wait =
-                awaited.contains(&node) && (record.is_ok() || pending.fetch_sub(1, Ordering::Relaxed) == 1);
-            if ends_wait || has_payment(&record) {
-                answered.cancel();
-            }
-            self.note_error(node, record.as_ref().err());
-            Lookup { node, record, ended_at: Instant::now() }
-        };
-        join_all(nodes.into_iter().map(read)).await
-    }
-
-    /// Repeats the lookups that found no payment and are older than `age_max`, for at most [`STRAGGLER_TIMEOUT`].
-    /// During a long wait, a node can reconnect, or another client can start a payment on it.
-    pub(super) async fn refresh(
-        &self,
-        lookups: Vec<Lookup>,
-        hash: &PaymentHash,
-        age_max: Duration,
-    ) -> Vec<(NodePubkey, NodeRecord)> {
-        let refresh = |Lookup { node, record, ended_at }| async move {
-            if ended_at.elapsed() > age_max
-                && !has_payment(&record)
-                && let Ok(newer @ Ok(_)) = timeout(STRAGGLER_TIMEOUT, self.record(&node, hash)).await
-            {
-                self.note_error(node, None);
-                return (node, newer);
-            }
-            (node, record)
-        };
-        join_all(lookups.into_iter().map(refresh)).await
-    }
-
-    async fn record(&self, node: &NodePubkey, hash: &PaymentHash) -> NodeRecord {
-        Ok(self.client(node).await?.track(hash).await?)
+        end: Instant,
+    ) -> (NodePubkey, NodeRecord) {
+        let read = async { Ok(self.client(&node).await?.track(hash).await?) };
+        let record = timeout_at(end, read).await.unwrap_or(Err(PayingNodeError::Silent));
+        self.note_error(node, record.as_ref().err());
+        (node, record)
     }
 
     fn note_error(&self, node: NodePubkey, error: Option<&PayingNodeError>) {
@@ -227,16 +159,6 @@ impl PayingNodes {
             }
             Some(_) => {}
         }
-    }
-
-    /// Returns the paying nodes that are enabled and connected. Unlike [`Self::states`], it reads no payments.
-    pub(super) fn usable(&self, cell: &StateCell) -> Vec<NodePubkey> {
-        let effective = self.effective();
-        let connected = self.links.views().into_iter().filter(|view| view.client.is_some());
-        let mut nodes: Vec<_> =
-            connected.map(|view| view.node).filter(|node| effective.may_pay(node)).collect();
-        cell.read(|state| nodes.retain(|node| state.front_node_mode(node) == FrontNodeMode::Active));
-        nodes
     }
 
     /// Returns what this replica knows about each paying node.

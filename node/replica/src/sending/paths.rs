@@ -3,8 +3,8 @@
 //! LND gives up when a path of one or two hops fails, even if the invoice has others. The next attempt therefore gets a
 //! payment request without that path. The choice depends only on the attempts in the Raft log, so any replica continues it.
 
-use super::core::{self, Candidate};
 use super::slots::PARTS_DEFAULT;
+use crate::payout_causes::Cause;
 use mux_proto::lndapi::lnrpc::HtlcAttempt;
 use mux_raft::machine::sending::{Attempt, FailureReason};
 use mux_raft::types::NodePubkey;
@@ -18,11 +18,12 @@ struct Path {
     first_node: Vec<u8>,
     is_single_hop: bool,
     htlc_max_msat: u64,
-    /// The explanation of an attempt that failed in this path.
-    failure: String,
+    /// The cause of an attempt that failed in this path.
+    failure: Cause,
 }
 
 /// The blinded paths of an invoice, which most invoices do not have.
+#[derive(Default)]
 pub(super) struct BlindedPaths(Vec<Path>);
 
 /// What the failed attempts have shown. Paths are given by their positions.
@@ -42,7 +43,7 @@ impl BlindedPaths {
                 first_node: route.introduction_node.to_vec(),
                 is_single_hop: route.blinded_hops.len() == 1,
                 htlc_max_msat: terms.htlc_max_msat,
-                failure: failure_text(&route.blinding_point),
+                failure: Cause::of_path(&route.blinding_point),
             }
         });
         Self(paths.collect())
@@ -50,20 +51,6 @@ impl BlindedPaths {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-
-    /// Chooses a node like [`core::choose`], which may be the same one for as long as it has untried paths.
-    pub(super) fn choose(&self, candidates: &[Candidate], failed: &[Attempt]) -> Option<NodePubkey> {
-        if self.is_empty() {
-            return core::choose(candidates, failed);
-        }
-        let (mut candidates, mut at_nodes) = (candidates.to_vec(), failed.to_vec());
-        candidates.retain(|one| one.has_payment || !self.for_attempt(one.node, failed).is_empty());
-        at_nodes.retain(|attempt| {
-            let reason = attempt.failure.as_ref().map(|failure| failure.reason);
-            !matches!(reason, Some(FailureReason::Error | FailureReason::NoRoute))
-        });
-        core::choose(&candidates, &at_nodes)
     }
 
     /// Returns the positions of the paths that a node gets after these attempts.
@@ -77,8 +64,9 @@ impl BlindedPaths {
                     known.unreachable.extend(tried.iter().map(|at| (request.node, *at)))
                 }
                 FailureReason::Error => {
-                    let mut suspects =
-                        tried.iter().filter(|at| tried.len() == 1 || self.0[**at].failure == failure.detail);
+                    let mut suspects = tried
+                        .iter()
+                        .filter(|at| tried.len() == 1 || self.0[**at].failure == Cause::of(failure));
                     match (suspects.next(), suspects.next()) {
                         (Some(at), None) => known.failed.push(*at),
                         _ => known.is_one_at_a_time = true,
@@ -121,7 +109,7 @@ impl BlindedPaths {
 }
 
 /// Names the blinded path whose failure made LND give up, if one did. Parts that failed later only timed out.
-pub(super) fn explain_failure(htlcs: &[HtlcAttempt]) -> Option<String> {
+pub(super) fn explain_failure(htlcs: &[HtlcAttempt]) -> Option<Cause> {
     let failures = htlcs.iter().filter_map(|htlc| {
         let hops = &htlc.route.as_ref()?.hops;
         let start = hops.iter().position(|hop| !hop.blinding_point.is_empty())?;
@@ -130,15 +118,7 @@ pub(super) fn explain_failure(htlcs: &[HtlcAttempt]) -> Option<String> {
         (source > start && hops.len() - start <= 2)
             .then_some((htlc.resolve_time_ns, &hops[start].blinding_point))
     });
-    failures.min().map(|(_, path_key)| failure_text(path_key))
-}
-
-/// Later attempts recognize the path by this text.
-fn failure_text(path_key: &[u8]) -> String {
-    format!(
-        "the receiver's blinded path {:.16} failed: the receiver may be offline or lack liquidity",
-        hex::encode(path_key)
-    )
+    failures.min().map(|(_, path_key)| Cause::of_path(path_key))
 }
 
 #[cfg(test)]

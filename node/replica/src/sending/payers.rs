@@ -113,6 +113,7 @@ impl Sender {
             problem: problem.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
             sendable_msat: state.sendable_msat.min(within_cap_msat),
             exclusive: state.is_exclusive,
+            payments_read: self.read_counts.lock().get(&state.node).copied().unwrap_or(0),
             alias: state.alias,
         };
         let is_routine = obstacle.is_some_and(|obstacle| probes.is_routine(obstacle));

@@ -6,6 +6,7 @@
 use super::Sender;
 use super::core::VALID_MS;
 use super::nodes::{NodeState, PayingNodeError, PayingNodes, STALLED};
+use super::timers::{CALL_TIMEOUT, PROBE_INTERVAL, ROUTINE_MAX};
 use crate::macaroon::{Permission, expiry_caveat, permissions_of};
 use mux_proto::mux::proxy::v1::CapReport;
 use mux_raft::types::NodePubkey;
@@ -16,14 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
-
-const INTERVAL: Duration = Duration::from_secs(5);
-
-/// Longer than a proxy's checks.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a routine procedure may cause an obstacle, such as a reload of the proxy or a join. It exceeds a link's backoff.
-const ROUTINE_MAX: Duration = Duration::from_secs(15);
 
 /// Why a paying node cannot make a payment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
@@ -194,7 +187,7 @@ impl NodeProbes {
         }
         let is_due = self.next_at <= now;
         if is_due {
-            self.next_at = now + TIMEOUT + INTERVAL;
+            self.next_at = now + CALL_TIMEOUT + PROBE_INTERVAL;
         }
         is_due
     }
@@ -202,7 +195,7 @@ impl NodeProbes {
     fn finish(&mut self, mut result: ProbeResult) {
         // These failures cost LND nothing, and often end within a second.
         let is_brief = matches!(result.obstacle, Some(Obstacle::Unreachable | Obstacle::MacaroonUnreadable));
-        self.next_at = Instant::now() + if is_brief { Duration::ZERO } else { INTERVAL };
+        self.next_at = Instant::now() + if is_brief { Duration::ZERO } else { PROBE_INTERVAL };
         if !result.error.is_empty() && result.cost_max_msat.is_none() {
             result.cost_max_msat = self.latest.as_ref().and_then(|earlier| earlier.cost_max_msat);
         }
@@ -229,7 +222,7 @@ impl Sender {
 
     async fn probe(&self, node: NodePubkey) {
         let Some(nodes) = self.nodes() else { return };
-        let result = match timeout(TIMEOUT, self.call_node(nodes, &node)).await {
+        let result = match timeout(CALL_TIMEOUT, self.call_node(nodes, &node)).await {
             Ok(result) => result,
             Err(_) => ProbeResult::new(None, "the node did not respond in time"),
         };

@@ -2,6 +2,7 @@
 
 use super::Sender;
 use super::records::lnd_payment;
+use super::timers::{CHECK_MAX, CHECK_MIN, CHECK_PER_STREAM};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
@@ -9,15 +10,7 @@ use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{PaymentHash, Scope};
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::sleep;
-
-/// The first and the longest interval between checks for new HTLCs.
-const INTERVAL_MIN: Duration = Duration::from_millis(25);
-const INTERVAL_MAX: Duration = Duration::from_millis(200);
-
-/// What each open stream of a budget's payments adds to the interval of all, so that thousands cost little CPU time.
-const INTERVAL_PER_STREAM: Duration = Duration::from_micros(500);
 
 impl Sender {
     /// Adds the known HTLCs to those of these payments that are still in flight.
@@ -45,14 +38,14 @@ impl Sender {
         let (version, first) = changed(0).unwrap_or_else(|| (0, self.lnd_payment(payment)));
         let open = self.quota(Scope::Cluster, Some(payment.root_key)).streams.token();
         let later = stream::unfold((changed, version, open), |(changed, version, open)| async move {
-            let mut interval = INTERVAL_MIN;
+            let mut interval = CHECK_MIN;
             loop {
                 let streams = u32::try_from(open.task_tracker().len()).unwrap_or(u32::MAX);
-                sleep(interval + INTERVAL_PER_STREAM * streams).await;
+                sleep(interval + CHECK_PER_STREAM * streams).await;
                 if let Some((version, payment)) = changed(version) {
                     return Some((payment, (changed, version, open)));
                 }
-                interval = INTERVAL_MAX.min(2 * interval);
+                interval = CHECK_MAX.min(2 * interval);
             }
         });
         stream::iter([first]).chain(later).boxed()
@@ -62,7 +55,7 @@ impl Sender {
     pub fn progress_of_all(self: &Arc<Self>, scope: Scope) -> BoxStream<'static, Payment> {
         let (this, version) = (Arc::clone(self), self.watches.lock().version());
         let changes = stream::unfold((Arc::clone(self), version), |(this, version)| async move {
-            sleep(2 * INTERVAL_MIN).await;
+            sleep(2 * CHECK_MIN).await;
             let watches = this.watches.lock();
             let (hashes, version) = (watches.changed_since(version), watches.version());
             drop(watches);

@@ -2,9 +2,12 @@
 
 use super::Sender;
 use super::paths::BlindedPaths;
+use super::records::failure;
 use super::slots::{self, ChannelLoad, Demand, Grant, Turn};
+use super::timers::{CHECK_MIN, CHECK_PER_PAYMENT, TURN_WAIT};
+use crate::payout_causes::Cause;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
-use mux_raft::machine::sending::{AttemptRequest, IN_FLIGHT_MAX, OutgoingPayment};
+use mux_raft::machine::sending::{AttemptRequest, Failure, FailureReason, IN_FLIGHT_MAX, OutgoingPayment};
 use mux_raft::machine::{CHANNEL_SLOTS_MAX, State};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
@@ -13,18 +16,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The explanations of attempts that the share has ended. Later attempts recognize the first two by their texts.
-pub(super) const WAITED: &str = "the payment had to wait for its budget's share of HTLC slots";
-pub(super) const RESTRICTED: &str = "no route was found within the budget's share of HTLC slots";
 const NO_SLOTS: &str = "the payment needs more HTLC slots than its budget's share has left: raise \
     max_shard_size_msat, or wait for the payments in flight";
-
-/// After a longer wait, a payment gets a new attempt, because the macaroon of this one expires soon.
-const WAIT_IN_ATTEMPT_MAX: Duration = Duration::from_secs(1);
-
-/// The pause between two checks, and what each payment ahead adds to it. This bounds the CPU time of a long queue.
-const PAUSE: Duration = Duration::from_millis(20);
-const PAUSE_PER_PAYMENT: Duration = Duration::from_millis(2);
 
 /// The grants with which a payment has found no route, by node.
 pub(super) type TriedGrants = BTreeMap<NodePubkey, Vec<Grant>>;
@@ -47,7 +40,7 @@ impl Sender {
         (payment, request): (&OutgoingPayment, &AttemptRequest),
         message: &mut SendPaymentRequest,
         tried: &[Grant],
-    ) -> Result<Option<Grant>, &'static str> {
+    ) -> Result<Option<Grant>, Failure> {
         let has_others = |state: &State| {
             state.budgets().keys().any(|key| *key != payment.root_key && state.active_budget(*key).is_some())
         };
@@ -62,15 +55,16 @@ impl Sender {
             let load = self.load(payment, &request.node);
             let channels = self.channel_loads(&request.node, &message.outgoing_chan_ids, &load);
             match slots::turn(&channels, load.ahead, demand, tried) {
-                Turn::Never => return Err(NO_SLOTS),
-                Turn::Now { grant, is_final } if started.elapsed() < WAIT_IN_ATTEMPT_MAX => {
+                Turn::Never => return Err(failure(FailureReason::Refused, NO_SLOTS)),
+                // After a longer wait, the macaroon of this attempt would expire soon.
+                Turn::Now { grant, is_final } if started.elapsed() < TURN_WAIT => {
                     grant.restrict(message, amount_msat, &channels);
                     return Ok((!is_final).then_some(grant));
                 }
                 Turn::Later if started.elapsed() < timeout => {
-                    sleep(PAUSE + PAUSE_PER_PAYMENT * load.position).await;
+                    sleep(CHECK_MIN + CHECK_PER_PAYMENT * load.position).await;
                 }
-                Turn::Now { .. } | Turn::Later => return Err(WAITED),
+                Turn::Now { .. } | Turn::Later => return Err(Cause::Waited.failure()),
             }
         }
     }

@@ -3,24 +3,20 @@
 //! LND can take seconds to find a route. An estimate that comes too late is kept for the next payment to that node.
 
 use super::paths::BlindedPaths;
+use super::timers::{CALL_TIMEOUT, QUOTE_FRESH, QUOTE_USABLE};
 use futures::future::{JoinAll, join_all};
-use mux_proto::lndapi::routerrpc::RouteFeeRequest;
+use mux_proto::lndapi::routerrpc::{RouteFeeRequest, SendPaymentRequest};
+use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_common::task;
 use muxd_front_node::PaymentClient;
 use parking_lot::Mutex;
+use prost::Message as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-
-/// The age at which an estimate is requested again, and the age at which it is no longer used.
-const FRESH: Duration = Duration::from_secs(10);
-const USABLE: Duration = Duration::from_secs(600);
-
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most concurrent estimates at one node, which bounds the CPU time that LND spends on them.
 const CALLS_MAX: usize = 3;
@@ -59,6 +55,30 @@ impl Destination {
         let targets =
             payee.map(|payee| (payee, 0)).into_iter().chain(hints).chain(paths).take(TARGETS_MAX).collect();
         Self { amount_msat, payee, paths: BlindedPaths::of(invoice), targets }
+    }
+
+    /// Describes a payment without a payment request.
+    pub fn of_details(payee: NodePubkey, request: &SendPaymentRequest, Msat(amount_msat): Msat) -> Self {
+        let hints = request.route_hints.iter().filter_map(|hint| {
+            let fees = hint.hop_hints.iter().map(|hop| {
+                Msat(amount_msat).hop_fee(Msat(hop.fee_base_msat.into()), hop.fee_proportional_millionths)
+            });
+            Some((
+                hint.hop_hints.first()?.node_id.parse().ok()?,
+                fees.flatten().fold(0, |sum, fee| fee.0.saturating_add(sum)),
+            ))
+        });
+        let targets = [(payee, 0)].into_iter().chain(hints).take(TARGETS_MAX).collect();
+        Self { amount_msat, payee: Some(payee), paths: BlindedPaths::default(), targets }
+    }
+
+    /// Returns `None` if the payment has no payment request, and its options are removed.
+    pub(super) fn of_payment(payment: &OutgoingPayment) -> Option<Self> {
+        if let Ok(invoice) = payment.order.payment_request.parse() {
+            return Some(Self::of(&invoice, payment.amount_msat));
+        }
+        let options = SendPaymentRequest::decode(&*payment.order.options).ok()?;
+        Some(Self::of_details(options.dest.as_ref().try_into().ok()?, &options, payment.amount_msat))
     }
 
     /// Returns the keys of a node's estimates, each with the fee to add. LND ignores a hint that starts at itself.
@@ -121,7 +141,7 @@ impl Quotes {
     pub(super) fn fee_msat(&self, node: NodePubkey, destination: &Destination) -> Option<u64> {
         let cache = self.0.lock();
         let known =
-            |key| cache.estimates.get(&key).filter(|one| one.requested_at.elapsed() < USABLE)?.fee_msat;
+            |key| cache.estimates.get(&key).filter(|one| one.requested_at.elapsed() < QUOTE_USABLE)?.fee_msat;
         destination
             .keys(node)
             .filter_map(|(key, rest_msat)| Some(known(key)?.saturating_add(rest_msat)))
@@ -132,9 +152,9 @@ impl Quotes {
 impl Cache {
     /// Returns whether to request this estimate now.
     fn begin(&mut self, key: EstimateKey) -> bool {
-        let known = self.estimates.get(&key).filter(|one| one.requested_at.elapsed() < USABLE);
+        let known = self.estimates.get(&key).filter(|one| one.requested_at.elapsed() < QUOTE_USABLE);
         let calls = self.calls.entry(key.node).or_default();
-        if *calls >= CALLS_MAX || known.is_some_and(|one| one.requested_at.elapsed() < FRESH) {
+        if *calls >= CALLS_MAX || known.is_some_and(|one| one.requested_at.elapsed() < QUOTE_FRESH) {
             return false;
         }
         *calls += 1;

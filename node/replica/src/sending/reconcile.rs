@@ -2,10 +2,11 @@
 
 use super::attempt::has_clock_reached;
 use super::core::{CUTOFF_MS_MAX, PaymentRecord, RecordStatus};
-use super::nodes::{PayingNodeError, PayingNodes};
+use super::nodes::PayingNodes;
+use super::timers::{CALL_TIMEOUT, CLOCK_LAG_MAX, PAGE_TIMEOUT, POLL_INTERVAL};
 use super::{SendError, Sender, records};
 use anyhow::{Context as _, bail};
-use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
+use mux_proto::lndapi::lnrpc::Payment;
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{
     AttemptTag, NewPayment, ORDER_BYTES_MAX, Outcome, PaymentOrder, SendingCommand,
@@ -16,16 +17,7 @@ use muxd_common::time::format_ms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
-
-pub(super) const PAGE_SIZE: u64 = 1_000;
-
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-
-const RETRY: Duration = Duration::from_secs(10);
-
-/// How far a front node's clock may be behind this replica's.
-const CLOCK_LAG_MAX: Duration = Duration::from_secs(120);
+use tokio::time::{Instant, sleep};
 
 /// A front node's record of an attempt.
 struct FoundAttempt {
@@ -67,7 +59,7 @@ impl Sender {
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot reconcile the outgoing payments; retrying");
-                        sleep(RETRY).await;
+                        sleep(CALL_TIMEOUT).await;
                     }
                 }
                 drop(running);
@@ -136,7 +128,7 @@ impl Sender {
         // Fail before the long wait if a node is missing or unusable.
         self.require_all_read(paying, &nodes, payers)?;
         for node in &nodes {
-            self.list(node, 0).await.map_err(|why| failed(node, why.into()))?;
+            self.records_before(node, 1).await.map_err(|why| failed(node, why.into()))?;
         }
         // The last requests of the original cluster may still be on their way.
         let fence_ms = self.checked_now_ms()? + CUTOFF_MS_MAX;
@@ -151,7 +143,7 @@ impl Sender {
             adopted += u64::from(self.adopt(found).await?);
         }
         self.require_all_read(paying, &nodes, payers)?;
-        self.commit(SendingCommand::Reconcile, Instant::now() + CALL_TIMEOUT).await?;
+        self.commit(SendingCommand::Reconcile, Instant::now() + PAGE_TIMEOUT).await?;
         Ok(adopted)
     }
 
@@ -179,28 +171,13 @@ impl Sender {
                     format_ms(time_ms)
                 );
             }
-            sleep(Duration::from_secs(1)).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     pub(super) fn unreadable(&self, node: &NodePubkey, why: &str) -> SendError {
         SendError::Refused(format!("cannot read the payments of {}: {why}", self.alias(node)))
-    }
-
-    pub(super) async fn list(
-        &self,
-        node: &NodePubkey,
-        index_offset: u64,
-    ) -> Result<Vec<Payment>, PayingNodeError> {
-        let request = ListPaymentsRequest {
-            include_incomplete: true,
-            index_offset,
-            max_payments: PAGE_SIZE,
-            ..ListPaymentsRequest::default()
-        };
-        let page = timeout(CALL_TIMEOUT, self.client(node).await?.list(request)).await;
-        Ok(page.map_err(|_| PayingNodeError::Silent)??.payments)
     }
 
     /// Adds a node's records that have a tag of this seed, unless the hash is known as paid or another node's record weighs more.
@@ -210,11 +187,8 @@ impl Sender {
         node: &NodePubkey,
         all: &mut BTreeMap<PaymentHash, FoundAttempt>,
     ) -> anyhow::Result<()> {
-        let mut offset = 0;
-        loop {
-            let page = self.list(node, offset).await?;
-            let Some(last) = page.iter().map(|payment| payment.payment_index).max() else { return Ok(()) };
-            offset = last;
+        let mut history = self.history(*node);
+        while let Some(page) = history.next_page().await? {
             for payment in page {
                 let is_missable =
                     |tag: &AttemptTag| tag.is_signed() || !self.read(State::lacks_only_signed_payments);
@@ -231,6 +205,7 @@ impl Sender {
                 }
             }
         }
+        Ok(())
     }
 
     /// Records a payment unless the state already agrees with it, and returns whether it did.
@@ -243,11 +218,11 @@ impl Sender {
         if is_paid || (matches!(status, RecordStatus::Failed(_)) && !is_open) {
             return Ok(false);
         }
-        self.commit(SendingCommand::Adopt { payment, node }, Instant::now() + CALL_TIMEOUT).await?;
+        self.commit(SendingCommand::Adopt { payment, node }, Instant::now() + PAGE_TIMEOUT).await?;
         if let RecordStatus::Succeeded(success) = status {
             let end =
                 SendingCommand::EndAttempt { hash, tag, outcome: Outcome::Succeeded(success), next: None };
-            self.commit_end(end, sent_msat, Instant::now() + CALL_TIMEOUT).await?;
+            self.commit_end(end, sent_msat, Instant::now() + PAGE_TIMEOUT).await?;
         }
         Ok(true)
     }

@@ -1,15 +1,18 @@
 //! Converts between LND's payment messages and the cluster's records.
 
 use super::core::{PaymentRecord, RecordStatus};
+use super::nodes::describe;
 use super::paths::{BlindedPaths, explain_failure};
+pub use crate::payout_causes::failure;
+use crate::payout_causes::{Cause, payee};
 use bytes::Bytes;
 use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::lnrpc::{HtlcAttempt, Payment, PaymentFailureReason as LndReason};
+use mux_proto::lndapi::lnrpc::{Hop, HtlcAttempt, Payment, PaymentFailureReason as LndReason, Route};
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{
-    Attempt, AttemptRequest, AttemptTag, DETAIL_BYTES_MAX, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome,
-    OutgoingPayment, SendingCommand, Success,
+    Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome, OutgoingPayment,
+    SendingCommand, Success,
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{Msat, NodePubkey, Preimage};
@@ -17,12 +20,6 @@ use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::{TAG_RECORD, settled_msat};
 use muxd_lightning::wrapper;
 use prost::Message as _;
-
-/// Creates a failure whose explanation fits into the Raft log. Applications read it, so it has no file paths.
-pub fn failure(reason: FailureReason, detail: &str) -> Failure {
-    let detail = muxd_common::server_paths::log_and_hide_paths(detail);
-    Failure { reason, detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned() }
-}
 
 /// Builds the message that an attempt sends to LND.
 pub(super) fn send_request(
@@ -123,11 +120,11 @@ fn stored_htlcs(mut htlcs: Vec<HtlcAttempt>) -> Vec<u8> {
 }
 
 fn failure_of(payment: &Payment) -> Failure {
-    let in_path = explain_failure(&payment.htlcs);
+    let hop = failed_hop(&payment.htlcs);
     let (reason, detail) = match payment.failure_reason() {
         LndReason::FailureReasonTimeout => (FailureReason::Timeout, "the payment timed out"),
         LndReason::FailureReasonNoRoute => {
-            (FailureReason::NoRoute, "no route was found within the fee limit")
+            return hop.map_or_else(|| Cause::NoRoute.failure(), |hop| Cause::Hop.failure_with(&hop));
         }
         LndReason::FailureReasonIncorrectPaymentDetails => {
             (FailureReason::IncorrectDetails, "the receiver refused the payment")
@@ -136,11 +133,36 @@ fn failure_of(payment: &Payment) -> Failure {
             (FailureReason::InsufficientBalance, "the front node's outbound liquidity is too low")
         }
         LndReason::FailureReasonCanceled => (FailureReason::Canceled, "the sending replica disconnected"),
-        LndReason::FailureReasonError | LndReason::FailureReasonNone => {
-            (FailureReason::Error, in_path.as_deref().unwrap_or("LND reported an error: see its log output"))
-        }
+        LndReason::FailureReasonError | LndReason::FailureReasonNone => match explain_failure(&payment.htlcs)
+        {
+            Some(in_path) => return in_path.failure(),
+            None => (FailureReason::Error, "LND reported an error: see its log output"),
+        },
     };
-    failure(reason, detail)
+    failure(
+        reason,
+        &hop.map_or_else(|| detail.to_owned(), |hop| format!("{detail}; the last HTLC failed{hop}")),
+    )
+}
+
+/// Describes where and why the last HTLC failed.
+fn failed_hop(htlcs: &[HtlcAttempt]) -> Option<String> {
+    let last = htlcs.iter().filter(|htlc| htlc.failure.is_some()).max_by_key(|htlc| htlc.resolve_time_ns)?;
+    let (hops, failure) = (&last.route.as_ref()?.hops, last.failure.as_ref()?);
+    // The paying node has the index 0, and is not among the hops.
+    let (at, code) = (usize::try_from(failure.failure_source_index).ok()?, failure.code().as_str_name());
+    let node = at.checked_sub(1).map_or(Some("the front node"), |at| Some(&hops.get(at)?.pub_key))?;
+    Some(match hops.get(at) {
+        Some(next) => format!(" with {code} at hop {at} of {}: {node}, channel {}", hops.len(), next.chan_id),
+        None => format!(" with {code} at the receiver"),
+    })
+}
+
+/// Returns the failure of an attempt whose request LND or its proxy has refused.
+pub(super) fn refusal(payment: &OutgoingPayment, status: &tonic::Status) -> Failure {
+    let is_old_proxy = payment.order.payment_request.is_empty()
+        && status.message() == "the proxy refused the payment: the payment request is invalid";
+    if is_old_proxy { Cause::OldProxy.failure() } else { failure(FailureReason::Refused, &describe(status)) }
 }
 
 /// Returns the reason that LND's API shows.
@@ -184,8 +206,9 @@ pub fn lnd_payment(payment: &OutgoingPayment) -> Payment {
         },
         Some(Outcome::Succeeded(success)) => {
             let mut htlcs = Payment::decode(success.htlcs.as_slice()).unwrap_or_default().htlcs;
-            htlcs.iter_mut().for_each(|htlc| htlc.preimage = success.preimage.0.to_vec().into());
             let fee_msat = signed(success.fee_msat);
+            htlcs.extend(htlcs.is_empty().then(|| summary_htlc(payment, fee_msat)));
+            htlcs.iter_mut().for_each(|htlc| htlc.preimage = success.preimage.0.to_vec().into());
             Payment {
                 status: PaymentStatus::Succeeded.into(),
                 payment_preimage: hex::encode(success.preimage.0),
@@ -199,6 +222,30 @@ pub fn lnd_payment(payment: &OutgoingPayment) -> Payment {
     }
 }
 
+/// Stands for the HTLCs that retention has removed or an operator has resolved, because clients need one that succeeded.
+fn summary_htlc(payment: &OutgoingPayment, fee_msat: i64) -> HtlcAttempt {
+    let (sent_msat, ns) = (signed(payment.sent_msat()), |ms| signed(Msat(ms)).saturating_mul(1_000_000));
+    let total_amt_msat = sent_msat.saturating_add(fee_msat);
+    let pub_key = payee(payment).unwrap_or(NodePubkey([0; 33])).to_string();
+    let hop =
+        Hop { pub_key, amt_to_forward: sent_msat / 1_000, amt_to_forward_msat: sent_msat, ..Hop::default() };
+    let (total_amt, total_fees) = (total_amt_msat / 1_000, fee_msat / 1_000);
+    HtlcAttempt {
+        status: HtlcStatus::Succeeded.into(),
+        route: Some(Route {
+            hops: vec![hop],
+            total_amt,
+            total_amt_msat,
+            total_fees,
+            total_fees_msat: fee_msat,
+            ..Route::default()
+        }),
+        attempt_time_ns: ns(payment.created_at_ms),
+        resolve_time_ns: ns(payment.end.as_ref().map_or(0, |end| end.time_ms)),
+        ..HtlcAttempt::default()
+    }
+}
+
 fn signed(amount: Msat) -> i64 {
     i64::try_from(amount.0).unwrap_or(i64::MAX)
 }
@@ -206,7 +253,16 @@ fn signed(amount: Msat) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_proto::lndapi::lnrpc::{Hop, Route};
+
+    #[test]
+    fn a_success_without_stored_htlcs_shows_one_that_succeeded() {
+        let success =
+            Success { preimage: Preimage([1; 32]), fee_msat: Msat(7), htlcs: Vec::new(), is_foreign: false };
+        let payment = crate::sending::core::tests::payment(1, Some(Outcome::Succeeded(success)));
+        let [htlc] = &lnd_payment(&payment).htlcs[..] else { panic!("not one HTLC") };
+        assert_eq!((htlc.status(), &htlc.preimage[..]), (HtlcStatus::Succeeded, &[1; 32][..]));
+        assert_eq!(sent_msat(&lnd_payment(&payment)), Some(payment.amount_msat));
+    }
 
     #[test]
     fn a_stored_failure_has_no_file_path() {

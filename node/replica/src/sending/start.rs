@@ -2,10 +2,8 @@
 //!
 //! After a call has ended with an error, its application may track the hash, get NOT_FOUND and refund its user. The
 //! first request is therefore sent only if the call is still open when the payment is committed.
-//!
-//! The commit cannot wait for a slow node. Its payment is committed with a first attempt that is never sent, and that
-//! ends when a node has answered.
 
+use super::choice::{Answer, Choice, choose};
 use super::core;
 use super::draining::SendPermit;
 use super::isolation::HashView;
@@ -14,7 +12,8 @@ use super::paths::STARTS_AT_PAYER;
 use super::quotes::Destination;
 use super::records::failure;
 use super::survey::NodeSurvey;
-use super::{RETRY_PAUSE, SendError, Sender, not_reconciled};
+use super::timers::{RETRY_PAUSE, START_WITHIN, TURN_WAIT};
+use super::{SendError, Sender, not_reconciled};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::disk_space::NewWork;
@@ -26,22 +25,8 @@ use mux_raft::types::{ApplicationId, Msat, NodePubkey, PaymentHash, Scope};
 use muxd_common::task;
 use prost::Message as _;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
-
-/// The time from a call's arrival in which its payment must be committed. A replica cannot notice that a client behind
-/// a partition has given up, so a call that tracks waits this long before it reports a failure.
-pub const START_WITHIN: Duration = Duration::from_secs(3);
-
-/// How long a call waits for its turn to ask the front nodes. It leaves time for their answers and the commit.
-const PACE_MAX: Duration = Duration::from_secs(1);
-
-/// The part of [`START_WITHIN`] that the front nodes' answers leave for the commit.
-const COMMIT_RESERVE: Duration = Duration::from_secs(1);
-
-/// How long after its deadline a payment's commit is still expected.
-const LATE_COMMIT_WAIT: Duration = Duration::from_secs(3);
 
 const TAKEN: &str = "another application was paying this hash: send it again";
 
@@ -56,7 +41,7 @@ pub struct Order {
     pub hash: PaymentHash,
     /// The root key whose budget pays, or an application's budget key.
     pub root_key: u64,
-    /// The invoice.
+    /// The invoice. If it is empty, `options` has the destination.
     pub payment_request: String,
     /// The amount without fees.
     pub amount_msat: Msat,
@@ -120,9 +105,9 @@ impl Sender {
         if let Some(why) = self.wait_for_turn(&order, scope, deadline).await? {
             return Ok(Started::Declined(why));
         }
-        let (view, NodeSurvey { mut records, candidates, slow }) = tokio::join!(
+        let (view, NodeSurvey { mut records, candidates }) = tokio::join!(
             self.current_view(scope, hash, deadline),
-            self.first_survey(&hash, &order.destination, deadline - COMMIT_RESERVE)
+            Box::pin(self.survey(&hash, &order.destination, &[]))
         );
         let mut view = view?;
         // Hiding a payment from the caller must never allow an attempt.
@@ -141,13 +126,13 @@ impl Sender {
             return Err(not_reconciled());
         }
         let id = self.new_tag();
-        let ready = order.destination.paths.choose(&candidates, &[]);
-        let (node, is_ready) =
-            (ready.or_else(|| order.destination.paths.choose(&slow, &[])), ready.is_some());
+        let node = choose(&candidates, &order.destination.paths, &[]);
+        let has_usable = candidates.iter().any(|one| one.answer != Answer::Unusable);
         let attempt = match (order.refusal.or_else(|| is_taken.then_some(TAKEN)), node) {
             (Some(why), _) => Err(failure(FailureReason::Refused, why)),
-            (None, Some(node)) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
-            (None, None) if !candidates.is_empty() => Err(failure(FailureReason::NoRoute, STARTS_AT_PAYER)),
+            (None, Some(Choice::Track(_))) => Err(failure(FailureReason::Refused, TAKEN)),
+            (None, Some(Choice::Send(node))) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
+            (None, None) if has_usable => Err(failure(FailureReason::NoRoute, STARTS_AT_PAYER)),
             (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
         };
         let (quota, calls_max) = (self.quota(scope, Some(order.root_key)), self.calls_max(order.root_key));
@@ -161,8 +146,7 @@ impl Sender {
         let command = SendingCommand::Start { payment, follows, attempt };
         // The task outlives a cancelled call, so that it can fail a payment that was committed anyway.
         let (reply, replied) = oneshot::channel();
-        let task =
-            Arc::clone(self).commit_and_send((command, is_ready), (scope, hash, id), deadline, reply, permit);
+        let task = Arc::clone(self).commit_and_send(command, (scope, hash, id), deadline, reply, permit);
         task::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
         replied.await.unwrap_or_else(|_| Err(SendError::Unknown("this replica is shutting down".into())))
     }
@@ -187,7 +171,7 @@ impl Sender {
                 return Ok(Some(why));
             }
         }
-        let paced = timeout_at(deadline.min(Instant::now() + PACE_MAX), quota.pace_send()).await;
+        let paced = timeout_at(deadline.min(Instant::now() + TURN_WAIT), quota.pace_send()).await;
         Ok(paced.err().map(|_| too_many()))
     }
 
@@ -230,10 +214,9 @@ impl Sender {
         self.view(scope, hash).await
     }
 
-    /// `is_ready` says that the first attempt's node has reported its record of the hash.
     async fn commit_and_send(
         self: Arc<Self>,
-        (command, is_ready): (SendingCommand, bool),
+        command: SendingCommand,
         (scope, hash, id): (Scope, PaymentHash, AttemptTag),
         deadline: Instant,
         reply: oneshot::Sender<Result<Started, SendError>>,
@@ -251,16 +234,10 @@ impl Sender {
         let is_unknown = matches!(started, Err(SendError::Unknown(_)));
         let is_open = reply.send(started).is_ok();
         if let Some(request) = request.filter(|_| is_open && is_in_time) {
-            let mut attempt = request.into();
-            if !is_ready {
-                let unsent = (Outcome::Failed(failure(FailureReason::Timeout, core::TOO_SLOW)), None);
-                let Some(next) = self.advance(&hash, id, unsent).await else { return };
-                attempt = next;
-            }
-            return self.drive(hash, attempt, Some(permit)).await;
+            return self.drive(hash, request, Some(permit)).await;
         }
         // Only this process knows that a late payment was never sent. Any other must wait for the cutoff.
-        while is_unknown && self.open_payment(&hash, id).is_none() && deadline.elapsed() < LATE_COMMIT_WAIT {
+        while is_unknown && self.open_payment(&hash, id).is_none() && deadline.elapsed() < START_WITHIN {
             sleep(RETRY_PAUSE).await;
         }
         let failure =
@@ -328,7 +305,7 @@ mod tests {
         let sender = Sender::new(Arc::clone(&log) as _, Default::default(), Default::default());
         let ((reply, replied), permit) = (oneshot::channel(), sender.permits.take().unwrap());
         let call = Arc::clone(&sender).commit_and_send(
-            (budget, true),
+            budget,
             (Scope::Cluster, hash, id),
             Instant::now() + START_WITHIN,
             reply,
@@ -337,7 +314,7 @@ mod tests {
         let call = tokio::spawn(Box::pin(call));
         assert!(matches!(replied.await.unwrap(), Err(SendError::Unknown(_))));
 
-        sleep(LATE_COMMIT_WAIT / 2).await;
+        sleep(START_WITHIN / 2).await;
         log.set_weather(SimulatedOutcome::Fair);
         let order = PaymentOrder { payment_request: "lnbcrt1".into(), options: Vec::new() };
         let payment = NewPayment {

@@ -3,6 +3,7 @@
 //! Every replica tracks every attempt that it finds open at two consecutive ticks. The first one to prove its end
 //! commits it.
 
+use super::timers::{DOUBT_AFTER, PAUSE_MIN, TICK};
 use super::{Obstacle, Sender};
 use mux_proto::lndapi::lnrpc::HtlcAttempt;
 use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
@@ -12,18 +13,8 @@ use mux_raft::types::{PaymentHash, Scope};
 use muxd_common::task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-/// How long an attempt may go without confirmation from LND before it is in doubt. A cutoff takes less.
-const DOUBT_AFTER: Duration = Duration::from_secs(120);
-
-/// A longer gap between two ticks means that the process was paused. Ticks are one second apart.
-const PAUSE_MIN: Duration = Duration::from_secs(3);
-
-/// The time after a pause in which the replica reads the requests that queued up.
-const PAUSE_AFTERMATH: Duration = Duration::from_secs(1);
 
 /// The attempts that this replica tracks.
 #[derive(Default)]
@@ -142,7 +133,7 @@ impl Sender {
                 Some(watch) => self.check(watch, &request, is_seen),
                 None if earlier.contains(&tag) => {
                     let this = Arc::clone(self);
-                    let drive = Box::pin(async move { this.drive(hash, request.into(), None).await });
+                    let drive = Box::pin(async move { this.drive(hash, request, None).await });
                     task::spawn(self.stop.clone().run_until_cancelled_owned(drive));
                 }
                 None => drop(watches.new.insert(tag)),
@@ -183,7 +174,7 @@ impl Sender {
     pub(super) fn was_just_paused(&self) -> bool {
         let watches = self.watches.lock();
         watches.last_tick.is_some_and(|last| last.elapsed() > PAUSE_MIN)
-            || watches.resumed_at.is_some_and(|resumed| resumed.elapsed() < PAUSE_AFTERMATH)
+            || watches.resumed_at.is_some_and(|resumed| resumed.elapsed() < TICK)
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]

@@ -2,6 +2,7 @@
 //! them.
 
 use crate::paid_offers;
+use crate::payout_causes::{payee, remedy};
 use mux_raft::machine::model::{Event, EventKind, InvoiceState};
 use mux_raft::machine::offers::OfferPayment;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment, PaymentEnd};
@@ -92,6 +93,21 @@ struct PaymentData<'a> {
     amount_msat: u64,
     fee_msat: Option<u64>,
     failure: Option<&'a str>,
+    #[serde(flatten)]
+    explanation: Option<Explanation<'a>>,
+}
+
+#[derive(Serialize)]
+struct Explanation<'a> {
+    destination: Option<String>,
+    attempts: Vec<AttemptData<'a>>,
+    remedy: Option<String>,
+}
+
+#[derive(Serialize)]
+struct AttemptData<'a> {
+    front_node: String,
+    failure: Option<&'a str>,
 }
 
 /// Returns the payment's end, unless the event with this sequence number is its start.
@@ -137,6 +153,15 @@ impl Message {
             Some(Outcome::Succeeded(success)) => ("SUCCEEDED", Some(success.fee_msat.0), None),
             Some(Outcome::Failed(failure)) => ("FAILED", None, Some(failure.detail.as_str())),
         };
+        let attempts = payment.attempts.iter().map(|attempt| AttemptData {
+            front_node: attempt.request.node.to_string(),
+            failure: attempt.failure.as_ref().map(|failure| &*failure.detail),
+        });
+        let explanation = failure.map(|_| Explanation {
+            destination: payee(payment).map(|payee| payee.to_string()),
+            attempts: attempts.collect(),
+            remedy: remedy(payment),
+        });
         let data = PaymentData {
             sequence,
             payment_hash: hex::encode(payment.hash.0),
@@ -145,6 +170,7 @@ impl Message {
             amount_msat: payment.amount_msat.0,
             fee_msat,
             failure,
+            explanation,
         };
         let time_ms = payment_event_time(sequence, payment);
         let state_name = state.to_ascii_lowercase();

@@ -207,6 +207,8 @@ pub struct SendPaymentRequest {
         u64,
         ::prost::bytes::Bytes,
     >,
+    #[prost(bytes = "bytes", tag = "20")]
+    pub payment_addr: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrackPaymentRequest {

@@ -19,7 +19,7 @@
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
 //! | 13 | 0.9.0 | a reserve of disk space; refused HTLCs; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
-//! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18 |
+//! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination |
 
 use super::applications::ApplicationCommand;
 use super::command::{COMMAND_FORMAT, Command};
@@ -126,6 +126,9 @@ pub const LEDGER: u16 = 13;
 
 /// The feature level from which a late receipt removes the settle intent of the invoice that it replaces.
 pub const SUPERSEDED_INTENTS: u16 = 14;
+
+/// The feature level from which no limit prevents an attempt that only tracks, and a failed payment keeps its destination.
+pub const KEPT_REPORTS: u16 = 14;
 
 /// The feature level from which the leader proposes [`Command::WidenMargin`].
 pub const WIDE_MARGIN: u16 = 14;

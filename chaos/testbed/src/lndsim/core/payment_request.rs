@@ -1,7 +1,7 @@
 //! Validates a `SendPaymentV2` request, with LND's error texts (routerrpc/router_backend.go).
 
 use super::{Core, Rejected, payment::PaymentTerms};
-use crate::lndsim::payee;
+use crate::lndsim::payee::{self, RouteResult};
 use bitcoin::hashes::Hash as _;
 use lightning_invoice::{Bolt11Invoice, Currency};
 use mux_proto::lndsim::routerrpc::SendPaymentRequest;
@@ -22,6 +22,25 @@ impl Core {
             return Err(invalid(&format!("custom records entry with TLV type below min: {CUSTOM_TYPE_MIN}")));
         }
         let requested_msat = msat_of(request.amt, request.amt_msat)?;
+        let records = request.first_hop_custom_records.iter().map(|(kind, value)| (*kind, value.to_vec()));
+        let first_hop_records = [(ACCOUNTABLE_TYPE, vec![0])].into_iter().chain(records).collect();
+        if let Ok(secret) = <[u8; 32]>::try_from(&request.payment_addr[..]) {
+            let (preimage, payee) = (payee::preimage_of(&secret), hex::encode(&request.dest));
+            let hash =
+                request.payment_hash.as_ref().try_into().map_err(|_| invalid("invalid hash length"))?;
+            let result =
+                if preimage.payment_hash() == hash { RouteResult::Succeed } else { RouteResult::NoRoute };
+            let (payment_request, amount_msat, behavior) = (String::new(), requested_msat, result.into());
+            return Ok(PaymentTerms {
+                hash,
+                payment_request,
+                payee,
+                amount_msat,
+                first_hop_records,
+                preimage,
+                behavior,
+            });
+        }
         let invoice = self.payable_invoice(request)?;
         let amount_msat = match (invoice.amount_milli_satoshis(), requested_msat) {
             (None, 0) => return Err(invalid("amount must be specified when paying a zero amount invoice")),
@@ -30,13 +49,12 @@ impl Core {
                 return Err(invalid("amount must not be specified when paying a non-zero amount invoice"));
             }
         };
-        let records = request.first_hop_custom_records.iter().map(|(kind, value)| (*kind, value.to_vec()));
         Ok(PaymentTerms {
             hash: PaymentHash(invoice.payment_hash().to_byte_array()),
             payment_request: request.payment_request.clone(),
             payee: invoice.get_payee_pub_key().to_string(),
             amount_msat,
-            first_hop_records: [(ACCOUNTABLE_TYPE, vec![0])].into_iter().chain(records).collect(),
+            first_hop_records,
             preimage: payee::preimage_of(&invoice.payment_secret().0),
             behavior: payee::behavior_of(&invoice, &self.db.settings.alias),
         })
@@ -44,7 +62,7 @@ impl Core {
 
     fn payable_invoice(&self, request: &SendPaymentRequest) -> Result<Bolt11Invoice, Rejected> {
         if request.payment_request.is_empty() {
-            return Err(invalid("the simulated LND pays only payment requests"));
+            return Err(invalid("the simulated LND needs a payment request or a payment_addr"));
         }
         let conflicts = [
             ("dest", !request.dest.is_empty()),

@@ -118,6 +118,7 @@ impl Core {
                 fee_msat: payment.settled().map(|part| part.fee_msat).sum(),
                 sent_unix_ms: htlc.sent_ms,
                 settled_unix_ms,
+                is_foreign: !payment.terms.first_hop_records.contains_key(&muxd_front_node::TAG_RECORD),
             })
         };
         let open = self.open_payments();

@@ -45,6 +45,9 @@ pub struct PayingSettings {
     pub delay_before_check_ms: u64,
     /// The delay between a request's macaroon check and the writing of its record.
     pub delay_before_record_ms: u64,
+    /// The delay of a lookup.
+    #[serde(default)]
+    pub delay_lookup_ms: u64,
     /// The time to find a route.
     pub pathfinding_ms: u64,
     /// Whether outgoing HTLCs stay unresolved.
@@ -62,6 +65,7 @@ impl PayingSettings {
         *self = Self {
             delay_before_check_ms: request.delay_before_check_ms.unwrap_or(self.delay_before_check_ms),
             delay_before_record_ms: request.delay_before_record_ms.unwrap_or(self.delay_before_record_ms),
+            delay_lookup_ms: request.delay_lookup_ms.unwrap_or(self.delay_lookup_ms),
             pathfinding_ms: request.pathfinding_ms.unwrap_or(self.pathfinding_ms),
             hold_htlcs: request.hold_htlcs.unwrap_or(self.hold_htlcs),
             no_route: request.no_route.unwrap_or(self.no_route),

@@ -14,7 +14,7 @@ use tonic::service::Routes;
 use tower::layer::layer_fn;
 
 use super::{
-    super::core::{Command, Core, HtlcKey, Input, Rejected, Reply, Settings},
+    super::core::{Command, Core, HtlcKey, Input, Rejected, Reply, SendPayment, Settings},
     NodeService, cln,
     config::Config,
     fault_layer::ConnectionFaultService,
@@ -184,6 +184,20 @@ impl InProcessNode {
     #[must_use]
     pub fn payouts(&self) -> ctl::GetPayoutsResponse {
         self.node.payouts()
+    }
+
+    /// Starts a payment as another client would, unless the node has a record of its hash. Returns whether it did.
+    #[must_use]
+    pub fn pay_as_other_client(&self, invoice: &crate::lndsim::payee::ForeignInvoice) -> bool {
+        let request = mux_proto::lndsim::routerrpc::SendPaymentRequest {
+            payment_request: invoice.encode(),
+            fee_limit_sat: 5,
+            timeout_seconds: 10,
+            ..Default::default()
+        };
+        let send = SendPayment { request, deadline_ms: None, caller_is_gone: false, is_relayed: false };
+        self.node.read(|core| core.payment(&invoice.hash()).is_none())
+            && self.node.apply(Input::SendPayment(Box::new(send))).is_ok()
     }
 
     /// Returns all HTLC outcomes except the first `known`, which the caller has already seen.

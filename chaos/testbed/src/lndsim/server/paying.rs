@@ -132,6 +132,9 @@ pub(super) async fn track(
     node: &NodeRuntime,
     request: Request<TrackPaymentRequest>,
 ) -> RpcResult<ResponseStream<Payment>> {
+    if let ms @ 1.. = node.read(Core::paying_settings).delay_lookup_ms {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
     guard::check(node, &request, TRACK)?;
     let TrackPaymentRequest { payment_hash, no_inflight_updates } = request.into_inner();
     let hash = PaymentHash::try_from(payment_hash.as_ref())

@@ -7,6 +7,7 @@ use mux_testbed::cluster::Replica;
 impl TestCluster {
     /// Kills one replica, pauses the others, and starts a restored cluster. Returns the report and the old replicas.
     pub(crate) async fn replace_unreachable_majority(&mut self, backup: &Path) -> (String, Vec<Replica>) {
+        self.cluster.save_recovery_file().await.unwrap();
         self.cluster.replicas[0].process.kill().await.unwrap();
         self.cluster.replicas[1..].iter_mut().for_each(|replica| replica.process.pause().unwrap());
         self.start_from_file(backup, &[]).await
@@ -265,6 +266,7 @@ mod slow {
         let (given, other) = (world.invoice(AMOUNT_MSAT).await, world.invoice(AMOUNT_MSAT).await);
         let (backup, [alice, bob]) =
             (world.covering_backup().await, [ALICE, BOB].map(|at| world.cluster.lnds[at].node));
+        world.cluster.save_recovery_file().await.unwrap();
         world.cluster.replicas[0].process.pause().unwrap();
         let first = world.begin(PaymentPlan::new("given", &given.0, 1).only_through(alice));
         world.wait_htlc(ALICE, given.1, |_| true).await;
@@ -297,6 +299,7 @@ mod slow {
             TestCluster::start(|options| (options.replicas, options.lnd_proxies) = (1, true)).await;
         let (backup, held) = (world.covering_backup().await, Preimage([1; 32]));
         let holding = world.accept_hold(&held).await;
+        world.cluster.save_recovery_file().await.unwrap();
         world.cluster.replicas[0].process.pause().unwrap();
         let (_, mut old) = world.start_from_file(&backup, &[]).await;
         let client = old[0].client.clone();
@@ -344,6 +347,9 @@ mod slow {
             let is_segment =
                 |path: &PathBuf| path.extension().is_some_and(|extension| extension == "segment");
             let newest = files.map(|file| file.unwrap().path()).filter(is_segment).max().unwrap();
+            let length = || std::fs::metadata(&newest).unwrap().len();
+            let before = length();
+            wait_until("the payment is written", || async { (length() > before).then_some(()) }).await;
             std::fs::remove_file(newest).unwrap();
             world.wait_status(alarm, true).await;
             world.covering_backup().await;

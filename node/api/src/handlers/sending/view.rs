@@ -8,6 +8,7 @@ use mux_proto::mux::v1::{self, OutgoingPaymentState};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment};
 use mux_raft::types::{ApplicationId, PaymentHash};
+use muxd_replica::payout_causes::{payee, remedy};
 use std::collections::BTreeMap;
 
 /// The most payments in doubt that the status lists.
@@ -116,5 +117,7 @@ pub(super) fn payment(
         },
         doubt: doubts.get(&payment.hash).filter(|_| payment.end.is_none()).cloned().unwrap_or_default(),
         attempts: attempts.collect(),
+        destination: payee(payment).map(|payee| bytes(&payee.0)).unwrap_or_default(),
+        remedy: remedy(payment).unwrap_or_default(),
     }
 }

@@ -10,15 +10,38 @@ use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, render};
 use mux_proto::mux::v1::resolve_payment_request::Outcome;
 use mux_proto::mux::v1::{
-    PartlySettled, PayingNode, ReconcileNamedPayersRequest, ReconcilePaymentsRequest, ResolvePaymentRequest,
-    SetExclusiveRequest,
+    GetSendingStatusRequest, PartlySettled, PayingNode, ReconcileNamedPayersRequest,
+    ReconcilePaymentsRequest, ResolvePaymentRequest, SetExclusiveRequest,
 };
 use serde_json::json as value;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// Default timeout of a reconciliation. It waits for about 90 seconds, and then reads the payments of every node.
-const RECONCILE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Default timeout of a reconciliation or an adoption, which read every payment of a node. The replica limits each step.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Awaits a call that reads the nodes' payments, and reports how far it is.
+async fn with_progress<T>(client: &Client, call: impl Future<Output = T>) -> T {
+    let mut call = Box::pin(call);
+    let report = async {
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            let request = client.request_within(GetSendingStatusRequest {}, PROGRESS_INTERVAL);
+            let nodes =
+                client.sending().get_sending_status(request).await.map(|status| status.into_inner().nodes);
+            for node in nodes.iter().flatten().filter(|node| node.payments_read > 0) {
+                output::note(&format!("muxcli: read {} payments of {}", node.payments_read, node.alias));
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        result = &mut call => result,
+        never = Box::pin(report) => never,
+    }
+}
 
 /// Replaces a permission error with one that names the required macaroon.
 pub(in crate::muxcli) fn explain_denial(status: Status) -> Status {
@@ -90,10 +113,14 @@ pub(super) async fn reconcile(
     let limit = client.timeout_or(RECONCILE_TIMEOUT);
     let response = if payers.is_empty() {
         let request = client.request_within(ReconcilePaymentsRequest { former_replicas_stopped }, limit);
-        client.sending().reconcile_payments(request).await
+        with_progress(client, client.sending().reconcile_payments(request)).await
     } else {
         let request = ReconcileNamedPayersRequest { former_replicas_stopped, payers };
-        client.definitions().reconcile_named_payers(client.request_within(request, limit)).await
+        with_progress(
+            client,
+            client.definitions().reconcile_named_payers(client.request_within(request, limit)),
+        )
+        .await
     };
     let adopted = response.map_err(explain_denial).map_err(Failure::of_write)?.into_inner().adopted;
     let text =
@@ -118,7 +145,7 @@ pub(super) async fn set_exclusive(
     };
     let request = SetExclusiveRequest { pub_key: pub_key.clone(), exclusive };
     let request = client.request_within(request, client.timeout_or(RECONCILE_TIMEOUT));
-    let response = client.paying_nodes().set_exclusive(request).await;
+    let response = with_progress(client, client.paying_nodes().set_exclusive(request)).await;
     let adopted = response.map_err(explain_denial).map_err(Failure::of_write)?.into_inner().adopted;
     let text = if exclusive {
         format!("lookups no longer need {alias}; payments adopted from it: {adopted}\n")

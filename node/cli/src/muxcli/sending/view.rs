@@ -3,6 +3,7 @@
 use crate::muxcli::output::{pairs, short, table};
 use mux_proto::mux::v1::{Budget, OutgoingPayment, OutgoingPaymentState, PaymentAttempt};
 use muxd_common::input::amount::format_amount;
+use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 
@@ -44,6 +45,7 @@ pub(super) fn payment_text(payment: &OutgoingPayment) -> String {
         ("State", state_name(payment).to_owned()),
         ("Failure", payment.failure.clone()),
         ("In doubt", payment.doubt.clone()),
+        ("Destination", hex::encode(&payment.destination)),
         ("Amount", format_amount(payment.amount_msat)),
         ("Fee", fee(payment).unwrap_or_default()),
         ("Fee limit", format_amount(payment.fee_limit_msat)),
@@ -56,14 +58,19 @@ pub(super) fn payment_text(payment: &OutgoingPayment) -> String {
         ("Request", payment.payment_request.clone()),
     ];
     let text = pairs(rows.into_iter().filter(|(_, text)| !text.is_empty()));
+    let remedy = if payment.remedy.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}\n", shown::line(&payment.remedy))
+    };
     if payment.attempts.is_empty() {
-        return text;
+        return text + &remedy;
     }
     let attempts = payment.attempts.iter().zip(1_u32..).map(|(attempt, number)| {
         let result = if attempt.failure.is_empty() { state_name(payment) } else { &attempt.failure };
         vec![number.to_string(), node_name(attempt), result.to_owned()]
     });
-    format!("{text}\n{}", table(&["ATTEMPT", "FRONT NODE", "RESULT"], attempts))
+    format!("{text}\n{}{remedy}", table(&["ATTEMPT", "FRONT NODE", "RESULT"], attempts))
 }
 
 pub(super) fn node_name(attempt: &PaymentAttempt) -> String {
@@ -98,6 +105,8 @@ pub(in crate::muxcli) fn payment_json(payment: &OutgoingPayment) -> Value {
         "created_at_ms": payment.created_at_ms,
         "ended_at_ms": payment.ended_at_ms,
         "failure": payment.failure,
+        "remedy": payment.remedy,
+        "destination": hex::encode(&payment.destination),
         "doubt": payment.doubt,
         "attempts": payment.attempts.iter().map(attempt).collect::<Vec<_>>(),
     })

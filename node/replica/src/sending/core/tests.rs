@@ -1,10 +1,26 @@
 use super::*;
-use crate::sending::records::failure;
+use mux_raft::machine::sending::PaymentEnd;
 use mux_raft::types::{Msat, Preimage};
 
 const OWN: AttemptTag = AttemptTag([1; 16]);
 const EARLIER: AttemptTag = AttemptTag([2; 16]);
 const PREIMAGE: Preimage = Preimage([7; 32]);
+
+pub(in crate::sending) fn payment(root_key: u64, outcome: Option<Outcome>) -> OutgoingPayment {
+    OutgoingPayment {
+        hash: PREIMAGE.payment_hash(),
+        id: OWN,
+        index: 1,
+        root_key,
+        order: Default::default(),
+        amount_msat: Msat(1_000),
+        fee_limit_msat: Msat::ZERO,
+        created_at_ms: 0,
+        retry_until_ms: 0,
+        attempts: Vec::new(),
+        end: outcome.map(|outcome| PaymentEnd { sequence: 2, time_ms: 0, archived_at_ms: 0, outcome }),
+    }
+}
 
 fn verdict(
     is_seen: bool,
@@ -13,7 +29,7 @@ fn verdict(
 ) -> Verdict {
     judge(
         (&PREIMAGE.payment_hash(), OWN),
-        is_seen,
+        (is_seen, matches!(record, Some((Some(OWN | EARLIER), _)))),
         fate,
         record.map(|(tag, status)| PaymentRecord { tag, status }),
     )
@@ -35,7 +51,11 @@ fn paid(preimage: Preimage) -> RecordStatus {
 }
 
 fn fates() -> [RequestDelivery; 3] {
-    [RequestDelivery::Pending, RequestDelivery::Refused("no".into()), RequestDelivery::CutOff]
+    [
+        RequestDelivery::Pending,
+        RequestDelivery::Refused(failure(FailureReason::Refused, "no")),
+        RequestDelivery::CutOff,
+    ]
 }
 
 #[test]
@@ -72,14 +92,14 @@ fn a_record_in_flight_keeps_the_attempt_open_whatever_its_tag() {
 }
 
 #[test]
-fn a_success_needs_the_preimage_and_is_foreign_without_a_tag() {
+fn a_success_needs_the_preimage_and_is_foreign_without_a_tag_of_the_payment() {
     let is_foreign =
         |tag, preimage| match verdict(false, &RequestDelivery::Pending, Some((tag, paid(preimage)))) {
             Verdict::Ended(Outcome::Succeeded(success)) => Some(success.is_foreign),
             _ => None,
         };
     assert_eq!(is_foreign(Some(OWN), PREIMAGE), Some(false));
-    assert_eq!(is_foreign(None, PREIMAGE), Some(true));
+    assert_eq!([None, Some(AttemptTag([3; 16]))].map(|tag| is_foreign(tag, PREIMAGE)), [Some(true); 2]);
     assert_eq!(is_foreign(Some(OWN), Preimage([8; 32])), None);
 }
 
@@ -94,73 +114,13 @@ fn the_cutoff_follows_the_latest_deadline_that_lnd_can_compute() {
     }
 }
 
-fn poor_and_rich() -> [Candidate; 2] {
-    [(2, 10), (3, 20)].map(|(byte, sendable_msat)| Candidate {
-        node: NodePubkey([byte; 33]),
-        is_confirmed: true,
-        sendable_msat,
-        has_balance: true,
-        fee_msat: Some(5),
-        has_payment: false,
-    })
-}
-
-#[test]
-fn the_paying_node_is_chosen_by_health_and_then_by_fee() {
-    let [poor, rich] = poor_and_rich();
-    let cheap = Candidate { fee_msat: Some(0), ..poor };
-    for (one, other, expected) in [
-        (cheap, rich, poor),
-        (poor, Candidate { fee_msat: None, ..rich }, poor),
-        (Candidate { is_confirmed: false, ..cheap }, rich, rich),
-        (Candidate { has_balance: false, ..cheap }, rich, rich),
-    ] {
-        assert_eq!(choose(&[one, other], &[]), Some(expected.node), "{one:?} {other:?}");
-    }
-}
-
-#[test]
-fn a_node_is_tried_again_only_after_an_interruption() {
-    let [poor, rich] = poor_and_rich();
-    let failed = |at: Candidate, reason| Attempt {
-        request: plan(at.node, OWN, 0, 0),
-        is_seen: true,
-        failure: Some(failure(reason, "")),
-    };
-    let both = [poor, rich];
-    assert_eq!(choose(&both, &[]), Some(rich.node));
-    assert_eq!(choose(&both, &[failed(rich, FailureReason::Canceled)]), Some(poor.node));
-    let history = [failed(rich, FailureReason::Canceled), failed(poor, FailureReason::NoRoute)];
-    assert_eq!(choose(&both, &history), Some(rich.node));
-    let history = [failed(rich, FailureReason::Fenced), failed(poor, FailureReason::NoRoute)];
-    assert_eq!(choose(&both, &history), None);
-    let stops = format!("the proxy refused the payment: {PROXY_STOPS}");
-    for (why, next) in [(UNREACHABLE, Some(rich.node)), (&stops, Some(rich.node)), ("invalid request", None)]
-    {
-        let failure = Some(failure(FailureReason::Refused, why));
-        assert_eq!(choose(&[rich], &[Attempt { failure, ..failed(rich, FailureReason::Refused) }]), next);
-    }
-    assert_eq!(choose(&[Candidate { has_payment: true, ..poor }, rich], &[]), Some(poor.node));
-}
-
 #[test]
 fn a_retry_after_a_final_failure_or_with_the_same_tag_breaks_an_invariant() {
     let is_valid = |reason, tag| {
         let attempt =
             |tag, failure| Attempt { request: plan(NodePubkey([2; 33]), tag, 0, 0), is_seen: false, failure };
-        let payment = OutgoingPayment {
-            hash: PREIMAGE.payment_hash(),
-            id: EARLIER,
-            index: 1,
-            root_key: 1,
-            order: Default::default(),
-            amount_msat: Msat(1),
-            fee_limit_msat: Msat(0),
-            created_at_ms: 0,
-            retry_until_ms: 0,
-            attempts: vec![attempt(EARLIER, Some(failure(reason, ""))), attempt(tag, None)],
-            end: None,
-        };
+        let attempts = vec![attempt(EARLIER, Some(failure(reason, ""))), attempt(tag, None)];
+        let payment = OutgoingPayment { attempts, ..payment(1, None) };
         std::panic::catch_unwind(|| check_invariants(&payment)).is_ok()
     };
     assert!(is_valid(FailureReason::NoRoute, OWN));

@@ -1,4 +1,6 @@
 use super::*;
+use crate::sending::choice::{Answer, Candidate, Choice, choose};
+use crate::sending::core;
 use crate::sending::records::{failure, restrict_paths};
 use FailureReason::{Error, InsufficientBalance, NoRoute, Timeout};
 use mux_proto::lndapi::lnrpc::{Failure, Hop, Route};
@@ -59,11 +61,11 @@ fn htlc(path: u8, failure_source_index: u32, resolve_time_ns: i64) -> HtlcAttemp
 }
 
 fn attempt(at: NodePubkey, reason: FailureReason, path: Option<u8>) -> Attempt {
-    let detail = path.and_then(|path| explain_failure(&[htlc(path, 2, 0)])).unwrap_or_default();
+    let cause = path.and_then(|path| explain_failure(&[htlc(path, 2, 0)]));
     Attempt {
         request: core::plan(at, AttemptTag([1; 16]), 0, 0),
         is_seen: true,
-        failure: Some(failure(reason, &detail)),
+        failure: Some(cause.map_or_else(|| failure(reason, ""), Cause::failure)),
     }
 }
 
@@ -75,20 +77,19 @@ type Step<'a> = (u8, &'a [usize], FailureReason, Option<u8>);
 fn assert_attempts(nodes: &[u8], paths: &[(u8, u8)], steps: &[Step<'_>]) {
     let candidate = |byte: &u8| Candidate {
         node: node(*byte),
-        is_confirmed: true,
+        answer: Answer::Confirmed,
         sendable_msat: 5_000,
         has_balance: true,
         fee_msat: None,
-        has_payment: false,
     };
     let candidates: Vec<_> = nodes.iter().map(candidate).collect();
     let (paths, mut failed) = (BlindedPaths::of(&invoice(1_000, paths)), Vec::new());
     for &(at, positions, reason, path) in steps {
-        assert_eq!(paths.choose(&candidates, &failed), Some(node(at)), "{failed:?}");
+        assert_eq!(choose(&candidates, &paths, &failed), Some(Choice::Send(node(at))), "{failed:?}");
         assert_eq!(paths.for_attempt(node(at), &failed), positions, "{failed:?}");
         failed.push(attempt(node(at), reason, path));
     }
-    assert_eq!(paths.choose(&candidates, &failed), None);
+    assert_eq!(choose(&candidates, &paths, &failed), None);
 }
 
 #[test]
@@ -137,7 +138,7 @@ fn a_paying_node_gets_no_path_that_starts_at_that_node() {
 fn only_the_first_failure_inside_a_path_is_blamed() {
     assert_eq!(explain_failure(&[htlc(7, 1, 10)]), None);
     let htlcs = [htlc(7, 1, 10), htlc(8, 2, 30), htlc(9, 2, 20)];
-    assert_eq!(explain_failure(&htlcs), Some(failure_text(&node(9).0)));
+    assert_eq!(explain_failure(&htlcs), Some(Cause::of_path(&node(9).0)));
 }
 
 #[test]

@@ -28,9 +28,7 @@ impl SendingHandler<'_> {
         let latest = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
         if latest.is_none_or(OutgoingPayment::has_failed) {
             let payment = self.new_payment(new);
-            // No request is sent, so there is no cutoff to wait for.
-            let request = AttemptRequest { node, tag: new.id, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 };
-            self.open_attempt(payment, request);
+            self.open_attempt(payment, AttemptRequest::tracking(node, new.id));
         }
         Reply::Done
     }

@@ -22,9 +22,10 @@ impl AttemptTag {
 /// What the application asked for. `Debug` omits it, because a payment request contains a payment secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentOrder {
-    /// The BOLT 11 payment request.
+    /// The BOLT 11 payment request, if there is one.
     pub payment_request: String,
-    /// The other fields of the application's `SendPaymentRequest`, in protobuf. They are removed when the payment ends.
+    /// The other fields of the application's `SendPaymentRequest`, in protobuf. They are removed when the payment ends,
+    /// unless it has failed and only they have its destination.
     pub options: Vec<u8>,
 }
 
@@ -47,6 +48,20 @@ pub struct AttemptRequest {
     pub timeout_s: u16,
     /// The time from which a request that LND has not recorded can no longer send an HTLC.
     pub fence_ms: u64,
+}
+
+impl AttemptRequest {
+    /// Creates the request of an attempt that sends nothing, and only tracks a node's record. It has no cutoff to wait for.
+    #[must_use]
+    pub const fn tracking(node: NodePubkey, tag: AttemptTag) -> Self {
+        Self { node, tag, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 }
+    }
+
+    /// Returns whether [`Self::tracking`] has created the request.
+    #[must_use]
+    pub const fn only_tracks(&self) -> bool {
+        self.timeout_s == 0
+    }
 }
 
 /// One try to pay through one front node.

@@ -169,7 +169,13 @@ impl SendingHandler<'_> {
         };
         if let (Outcome::Failed(failure), Some(attempt)) = (outcome, payment.attempts.last_mut()) {
             attempt.failure = Some(failure.clone());
-            if let Some(next) = next.filter(|next| self.may_retry(&payment, &next.node)) {
+            // A node's report of another client's payment outlasts the limits of attempts, or the caller would refund a paid hash.
+            let keeps_reports =
+                self.level >= level::KEPT_REPORTS && payment.attempts.len() < 2 * ATTEMPTS_MAX;
+            let is_report = |next: &AttemptRequest| {
+                keeps_reports && next.only_tracks() && self.check_node(&next.node).is_ok()
+            };
+            if let Some(next) = next.filter(|next| is_report(next) || self.may_retry(&payment, &next.node)) {
                 self.open_attempt(payment, next);
                 return Reply::Done;
             }
@@ -216,7 +222,10 @@ impl SendingHandler<'_> {
         mut payment: OutgoingPayment,
         outcome: Outcome,
     ) -> OutgoingPayment {
-        payment.order.options = Vec::new();
+        let names_payee = payment.order.payment_request.is_empty() && matches!(outcome, Outcome::Failed(_));
+        if !names_payee || self.level < level::KEPT_REPORTS {
+            payment.order.options = Vec::new();
+        }
         let (sequence, time_ms) = (self.next_payment_sequence(), self.time_ms);
         payment.end = Some(PaymentEnd { sequence, time_ms, archived_at_ms: time_ms, outcome });
         if let Some(sent_msat) = self.sent_msat.filter(|_| !planted(Mutant::SendCountsFailedParts)) {

@@ -61,10 +61,7 @@ impl SendingHandler<'_> {
         }
         (payment.order, payment.amount_msat) = (new.order.clone(), new.amount_msat);
         // The reconciliation has waited for the cutoffs of the original cluster's requests.
-        self.open_attempt(
-            payment,
-            AttemptRequest { node, tag: new.id, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 },
-        );
+        self.open_attempt(payment, AttemptRequest::tracking(node, new.id));
         self.note_attempt_seen(&new.hash, new.id)
     }
 

@@ -17,8 +17,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// The most route hints or blinded paths that one estimate considers.
-const PATHS_MAX: usize = 8;
+/// The most route hints or blinded paths of a request, which is more than fit into an invoice.
+const PATHS_MAX: usize = 100;
+
+/// The number of usable ones after which an estimate ends.
+const ROUTES_MAX: usize = 8;
 
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -96,7 +99,7 @@ impl Query {
             hinted_tail(&hint.hop_hints[own.map_or(0, |at| at + 1)..], amount, invoice.cltv_expiry)
         });
         let blinded = invoice.blinded_paths.iter().filter_map(|path| blinded_tail(path, amount));
-        hinted.chain(blinded).filter(|tail| tail.start != payer).take(PATHS_MAX).collect()
+        hinted.chain(blinded).filter(|tail| tail.start != payer).collect()
     }
 
     fn failure(&self, reason: Reason, text: &str) -> Result<RouteFeeResponse, Status> {
@@ -147,6 +150,12 @@ pub(super) async fn ask_paying_nodes(
     query: Query,
     asked: RouteLimits,
 ) -> Result<RouteFeeResponse, Status> {
+    if matches!(&query, Query::Invoice(terms) if terms.route_hints.len() + terms.blinded_paths.len() > PATHS_MAX)
+    {
+        return Err(Status::invalid_argument(format!(
+            "pass at most {PATHS_MAX} route hints or blinded paths"
+        )));
+    }
     let context = &call.context;
     let Some(nodes) = context.sender.nodes().filter(|_| context.sender.is_on()) else {
         return Err(Status::failed_precondition(format!(
@@ -198,7 +207,7 @@ async fn estimate<F: Future<Output = Result<RouteFeeResponse, Status>>>(
     let payee = query.payee().map(|tail| (tail, true));
     let tails: Vec<_> =
         payee.into_iter().chain(query.tails(payer).into_iter().map(|tail| (tail, false))).collect();
-    let mut highest = None;
+    let (mut highest, mut routes) = (None, 0);
     for (tail, is_payee) in tails {
         let total_msat =
             query.amount().0.checked_add(tail.fee_msat).and_then(|msat| i64::try_from(msat).ok());
@@ -216,7 +225,8 @@ async fn estimate<F: Future<Output = Result<RouteFeeResponse, Status>>>(
         let known: &mut RouteFeeResponse = highest.get_or_insert_default();
         known.routing_fee_msat = known.routing_fee_msat.max(fee_msat);
         known.time_lock_delay = known.time_lock_delay.max(time_lock);
-        if is_payee {
+        routes += 1;
+        if is_payee || routes == ROUTES_MAX {
             break;
         }
     }
@@ -298,6 +308,11 @@ mod tests {
             (3, vec![hint(&[(4, 500)])], Some((1_000, 818))),
             (UNREACHABLE, vec![hint(&[(4, 0), (5, 1_000)]), hint(&[(6, 0)])], Some((4_002, 898))),
             (UNREACHABLE, vec![hint(&[(PAYER, 900), (5, 0)])], Some((2_000, 858))),
+            (
+                UNREACHABLE,
+                [vec![hint(&[(UNREACHABLE, 0)]); 8], vec![hint(&[(5, 0)])]].concat(),
+                Some((2_000, 858)),
+            ),
             (UNREACHABLE, vec![hint(&[(PAYER, 0)]), hint(&[])], None),
             (UNREACHABLE, vec![hint(&[(4, 3_001)]), hint(&[(4, u32::MAX)])], None),
         ] {

@@ -3,14 +3,17 @@
 use super::unpayable::why_unpayable;
 use crate::handlers::context::Context;
 use crate::handlers::lnd::decode::{expiry_s, parse};
+use crate::handlers::lnd::error::bytes_32;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
-use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use mux_raft::machine::{State, level};
+use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_common::input::payment_request::without_prefix;
 use muxd_front_node::TAG_RECORD;
 use muxd_replica::sending::{Destination, Order};
 use prost::Message as _;
+use secp256k1::PublicKey;
 use tonic::Status;
 
 /// LND's default for `timeout_seconds`.
@@ -33,38 +36,90 @@ pub(super) fn amount(sat: i64, msat: i64) -> Result<Msat, Status> {
     msat.map(Msat).map_err(|_| Status::unknown("amount cannot be negative"))
 }
 
-/// Returns whether the caller would pay itself. To an application, the cluster's other invoices are another node's.
-fn is_own(context: &Context, invoice: &ForeignInvoice) -> bool {
-    let owner = || {
-        let secret = PaymentSecret(invoice.payment_secret()?.0);
-        context.keys.secrets().open(&invoice.hash, &secret)?.owner(&secret)
-    };
-    invoice.payee == *context.keys.node_public() && context.scope().includes(owner())
+/// What a payment request, or the fields that replace it, say.
+struct Terms {
+    invoice: Option<ForeignInvoice>,
+    hash: PaymentHash,
+    payee: PublicKey,
+    secret: Option<PaymentSecret>,
+    amount_msat: Msat,
 }
 
-/// Validates a request that has a payment request.
+impl Terms {
+    fn of_invoice(context: &Context, request: &SendPaymentRequest, given: Msat) -> Result<Self, Status> {
+        let refuse = |text: &str| Err(Status::unknown(text));
+        if !request.payment_hash.is_empty() {
+            return refuse("payment_hash and payment_request cannot appear together");
+        }
+        let invoice = parse(context.config.network, &request.payment_request)?;
+        let valid_until_s =
+            invoice.data.timestamp.as_unix_timestamp().cast_signed().saturating_add(expiry_s(&invoice));
+        if u64::try_from(valid_until_s).is_ok_and(|until_s| until_s < context.wiring.clock.wall_ms() / 1_000)
+        {
+            let until =
+                time::OffsetDateTime::from_unix_timestamp(valid_until_s).map(|until| until.to_string());
+            return refuse(&format!("invoice expired. Valid until {}", until.unwrap_or_default()));
+        }
+        let amount_msat = match (Msat(invoice.amount_msat.unwrap_or(0)), given) {
+            (Msat::ZERO, Msat::ZERO) => {
+                return refuse("amount must be specified when paying a zero amount invoice");
+            }
+            (amount, Msat::ZERO) | (Msat::ZERO, amount) => amount,
+            _ => return refuse("amount must not be specified when paying a non-zero amount invoice"),
+        };
+        let secret = invoice.payment_secret().map(|secret| PaymentSecret(secret.0));
+        Ok(Self { hash: invoice.hash, payee: invoice.payee, secret, amount_msat, invoice: Some(invoice) })
+    }
+
+    fn of_details(request: &SendPaymentRequest, amount_msat: Msat) -> Result<Self, Status> {
+        // LND checks only the length, and then leaves a payment to an invalid key in flight.
+        let payee = PublicKey::from_slice(&request.dest).ok().filter(|_| request.dest.len() == 33);
+        let payee = payee.ok_or_else(|| Status::unknown("dest must be a node's public key of 33 bytes"))?;
+        let hash = PaymentHash(bytes_32("hash", &request.payment_hash)?);
+        let secret = Some(&request.payment_addr).filter(|secret| !secret.is_empty());
+        let secret = secret.map(|secret| bytes_32("payment_addr", secret).map(PaymentSecret)).transpose()?;
+        if amount_msat == Msat::ZERO {
+            return Err(Status::unknown("amount must be specified"));
+        }
+        if u16::try_from(request.final_cltv_delta).is_err() {
+            return Err(Status::unknown("final_cltv_delta must be from 0 to 65535"));
+        }
+        Ok(Self { invoice: None, hash, payee, secret, amount_msat })
+    }
+
+    /// Returns whether the caller would pay itself. To an application, the cluster's other invoices are another node's.
+    fn is_own(&self, context: &Context) -> bool {
+        let owner = |secret| context.keys.secrets().open(&self.hash, secret)?.owner(secret);
+        self.payee == *context.keys.node_public()
+            && context.scope().includes(self.secret.as_ref().and_then(owner))
+    }
+}
+
+/// Keeps the fields that replace a payment request.
+fn details_of(request: SendPaymentRequest) -> SendPaymentRequest {
+    let SendPaymentRequest { dest, payment_hash, payment_addr, final_cltv_delta, dest_features, .. } =
+        request;
+    SendPaymentRequest {
+        dest,
+        payment_hash,
+        payment_addr,
+        final_cltv_delta,
+        dest_features,
+        ..Default::default()
+    }
+}
+
+/// Validates a request to pay.
 pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentRequest) -> Result<Order, Status> {
     let refuse = |text: &str| Err(Status::unknown(text));
     let fee_limit_msat = amount(request.fee_limit_sat, request.fee_limit_msat)?;
     let given = amount(request.amt, request.amt_msat)?;
-    if !request.payment_hash.is_empty() {
-        return refuse("payment_hash and payment_request cannot appear together");
-    }
-    let invoice = parse(context.config.network, &request.payment_request)?;
-    let valid_until_s =
-        invoice.data.timestamp.as_unix_timestamp().cast_signed().saturating_add(expiry_s(&invoice));
-    if u64::try_from(valid_until_s).is_ok_and(|until_s| until_s < context.wiring.clock.wall_ms() / 1_000) {
-        let until = time::OffsetDateTime::from_unix_timestamp(valid_until_s).map(|until| until.to_string());
-        return refuse(&format!("invoice expired. Valid until {}", until.unwrap_or_default()));
-    }
-    let amount_msat = match (Msat(invoice.amount_msat.unwrap_or(0)), given) {
-        (Msat::ZERO, Msat::ZERO) => {
-            return refuse("amount must be specified when paying a zero amount invoice");
-        }
-        (amount, Msat::ZERO) | (Msat::ZERO, amount) => amount,
-        _ => return refuse("amount must not be specified when paying a non-zero amount invoice"),
+    let (terms, details) = if request.payment_request.is_empty() {
+        (Terms::of_details(&request, given)?, details_of(request.clone()))
+    } else {
+        (Terms::of_invoice(context, &request, given)?, SendPaymentRequest::default())
     };
-    if !request.allow_self_payment && is_own(context, &invoice) {
+    if !request.allow_self_payment && terms.is_own(context) {
         return refuse("self-payments not allowed");
     }
     let Ok(timeout_s) = u64::try_from(request.timeout_seconds) else {
@@ -89,15 +144,22 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
         max_shard_size_msat: request.max_shard_size_msat,
         time_pref: request.time_pref,
         first_hop_custom_records: request.first_hop_custom_records,
-        ..SendPaymentRequest::default()
+        ..details
     };
     if payment_request.len() + options.encoded_len() > ORDER_BYTES_MAX {
         let why =
             format!("the payment request, route hints and custom records exceed {ORDER_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(why));
     }
-    let (hash, destination) = (invoice.hash, Destination::of(&invoice, amount_msat));
-    let refusal = why_unpayable(&invoice, &options);
+    let Terms { invoice, hash, payee, amount_msat, .. } = terms;
+    let of_details = || Destination::of_details(NodePubkey(payee.serialize()), &options, amount_msat);
+    let destination =
+        invoice.as_ref().map_or_else(of_details, |invoice| Destination::of(invoice, amount_msat));
+    // An older replica could not continue such a payment.
+    let is_early = invoice.is_none() && context.read_cluster(State::feature_level) < level::KEPT_REPORTS;
+    let refusal = why_unpayable(invoice.as_ref(), &options).or_else(|| {
+        is_early.then_some("a payment without a payment request needs feature level 14: finish the upgrade")
+    });
     let timeout_ms = if timeout_s == 0 { TIMEOUT_S_DEFAULT } else { timeout_s } * 1_000;
     Ok(Order {
         hash,

@@ -2,6 +2,7 @@
 
 use super::order::{hash_of, order};
 use super::track::{self, failed_payment};
+use super::unpayable::is_for_invoice;
 use super::{Call, Updates};
 use crate::handlers::error::ApiError;
 use crate::handlers::lnd::decode::decode;
@@ -18,7 +19,7 @@ use tonic::Status;
 const NO_BUDGET: &str = "this macaroon has no budget for outgoing payments: see `muxcli budget add`";
 const NO_APPLICATION_BUDGET: &str =
     "this macaroon has no budget for outgoing payments: see `muxcli app set` and `muxcli app rotate`";
-const NO_INVOICE: &str = "the cluster pays only BOLT 11 invoices";
+const NO_INVOICE: &str = "the cluster pays only invoices, and neither keysend nor AMP";
 
 /// The result of a request to pay.
 pub(super) enum Sent {
@@ -40,7 +41,7 @@ pub(in crate::handlers::lnd) async fn send_payment(
 }
 
 pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sent, Status> {
-    let Some(root_key) = call.caller.spending_key.filter(|_| !request.payment_request.is_empty()) else {
+    let Some(root_key) = call.caller.spending_key.filter(|_| is_for_invoice(&request)) else {
         let why = match (call.caller.spending_key, call.context.scope().application()) {
             (Some(_), _) => NO_INVOICE,
             (None, Some(_)) => NO_APPLICATION_BUDGET,
