@@ -2,7 +2,9 @@
 
 import hashlib
 import os
+import signal
 import time
+from pathlib import Path
 
 import grpc
 from cluster import Cluster, step
@@ -77,12 +79,41 @@ class Shop:
             yield Change(invoice.state == SETTLED, invoice.r_hash.hex(), invoice.add_index, invoice.settle_index)
 
 
+def leaves_a_silent_replica(cluster):
+    """With the manual's settings. A paused process closes no connection, like a machine that has died."""
+    step("keepalive: a call moves on from a replica that is silent")
+    options = [("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 5_000), ("grpc.http2.ping_timeout_ms", 5_000)]
+    options += [("grpc.keepalive_permit_without_calls", 1), ("grpc.http2.max_pings_without_data", 0)]
+    options += [("grpc.lb_policy_name", "round_robin"), ("grpc.ssl_target_name_override", "localhost")]
+    target = "ipv4:" + ",".join(replica["grpc"] for replica in cluster.replicas[1:])
+    credentials = grpc.ssl_channel_credentials(Path(cluster.certificate).read_bytes())
+    with grpc.secure_channel(target, credentials, options) as channel:
+        call = channel.unary_unary("/lnrpc.Lightning/AddInvoice", lnrpc.Invoice.SerializeToString)
+
+        def add():
+            try:
+                call(lnrpc.Invoice(value=1), metadata=[("macaroon", cluster.macaroon_hex("admin"))], timeout=2)
+            except grpc.RpcError:
+                return False
+            return True
+
+        assert all(add() for _ in range(10))
+        os.kill(cluster.replicas[2]["pid"], signal.SIGSTOP)
+        try:
+            deadline = time.monotonic() + 45
+            while not all(add() for _ in range(10)):
+                assert time.monotonic() < deadline, "the client still calls the silent replica"
+        finally:
+            os.kill(cluster.replicas[2]["pid"], signal.SIGCONT)
+
+
 def main():
     cluster = Cluster()
     first, second = connect(cluster, 0), connect(cluster, 1)
     looks_around(first)
     is_paid(cluster, first)
     holds(cluster, first)
+    leaves_a_silent_replica(cluster)
     known = first.list_invoices(num_max_invoices=1000).invoices
     place = [max(invoice.add_index for invoice in known), max(invoice.settle_index for invoice in known)]
     through_a_kill(cluster, place, Shop(first), Shop(second), (ConnectionError, grpc.RpcError))

@@ -61,8 +61,12 @@ impl TestServer {
 }
 
 async fn get(address: SocketAddr, path: &str) -> HttpResponse {
+    call(address, "GET", path).await
+}
+
+async fn call(address: SocketAddr, method: &str, path: &str) -> HttpResponse {
     let mut socket = TcpStream::connect(address).await.unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: replica\r\nConnection: close\r\n\r\n");
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: replica\r\nConnection: close\r\n\r\n");
     socket.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
     socket.read_to_string(&mut answer).await.unwrap();
@@ -84,6 +88,9 @@ async fn livez_succeeds_without_a_quorum_and_fails_after_a_fatal_raft_error() {
     assert_eq!(pages.get("/readyz/without-quorum").await.code, 503, "no log entry is applied yet");
     pages.raft.send_modify(|raft| raft.applied = 1);
     assert_eq!(pages.get("/readyz/without-quorum").await.code, 200, "ready for requests that need no quorum");
+    for (path, code) in [("/readyz", 503), ("/readyz/without-quorum", 200)] {
+        assert_eq!(call(pages.server.address(), "OPTIONS", path).await.code, code, "HAProxy's default check");
+    }
     pages.raft.send_modify(|raft| raft.fatal = Some("the disk is gone".into()));
     let page = pages.get("/livez").await;
     assert_eq!(page.code, 503);

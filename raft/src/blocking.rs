@@ -3,6 +3,7 @@
 //! In production the work runs on threads, so that no async task waits for a disk. A simulation has one thread and
 //! simulated time, so there the work runs inline in the calling task and the simulation decides how long it takes.
 
+use crate::disk_waits::{ARCHIVE_READS, SNAPSHOTS};
 use parking_lot::Mutex;
 use std::any::Any;
 use std::fmt;
@@ -92,6 +93,14 @@ impl BlockingRunner {
     async fn run_boxed(&self, work: BlockingWork, job: Job) -> Result<Box<dyn Any + Send>, WorkFailed> {
         let job = move || job.into_inner()();
         if !self.is_inline() {
+            let job = move || {
+                let _wait = match work {
+                    BlockingWork::Archive => Some(ARCHIVE_READS.begin()),
+                    BlockingWork::Snapshot | BlockingWork::SnapshotPart => Some(SNAPSHOTS.begin()),
+                    _ => None,
+                };
+                job()
+            };
             return tokio::task::spawn_blocking(job).await.map_err(|error| WorkFailed(error.to_string()));
         }
         self.pass(work).await;

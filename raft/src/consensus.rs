@@ -139,6 +139,11 @@ pub trait Consensus: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether this replica's disk has not completed a sync of the Raft log for two seconds.
+    fn is_log_stalled(&self) -> bool {
+        false
+    }
+
     /// Returns the next applied entries from `first` on, or from the oldest that is not purged, for a proxy's copy of the
     /// Raft log. Returns `None` if there are none.
     fn applied_entries(&self, _first: LogIndex) -> Option<LogChunk> {

@@ -26,6 +26,7 @@ mod codec_error;
 pub mod consensus;
 mod damage;
 mod data_files;
+mod disk_waits;
 pub mod fault;
 mod latch;
 #[cfg(feature = "faults")]

@@ -14,12 +14,11 @@
 //! Any error stops the replica, and the thread never calls the engine again.
 //!
 //! * `memory`: the unpurged entries, which serve all reads.
-//! * `writer`: the writer thread. `unsynced`: how long it has kept appends waiting.
+//! * `writer`: the writer thread.
 //! * `log_store`: implements openraft's storage traits with both.
 
 mod log_store;
 mod memory;
-mod unsynced;
 mod writer;
 
 pub(crate) use log_store::LogStore;

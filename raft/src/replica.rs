@@ -444,6 +444,10 @@ impl Consensus for Replica {
         self.core.local.latch.loss()
     }
 
+    fn is_log_stalled(&self) -> bool {
+        self.core.local.log.is_stalled()
+    }
+
     fn applied_entries(&self, first: LogIndex) -> Option<LogChunk> {
         let local = &self.core.local;
         let applied = local.cell.read(|state| state.applied().index);

@@ -220,7 +220,8 @@ impl RunConfig {
         let (replicas, torn_writes) = (*pick(rng, &[3, 3, 3, 4, 5]), rng.random_bool(0.5));
         let (snapshot_every, keep_logs) =
             (*pick(rng, &[50, 200, 1_000, 5_000]), *pick(rng, &[10, 100, 1_000]));
-        let network = with_message_faults(network(rng), &mut random::stream(seed, "mishaps"));
+        let network =
+            with_message_faults(perhaps_distant(network(rng), seed), &mut random::stream(seed, "mishaps"));
         // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
         let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
         let proxies = is_quick && random::stream(seed, "proxies").random_bool(0.6);
@@ -338,6 +339,12 @@ fn network(rng: &mut StdRng) -> NetConditions {
         in_order: rng.random_bool(0.3),
         ..NetConditions::default()
     }
+}
+
+/// Gives one run in twelve a round trip of 100 ms, in which a heartbeat has time for only one.
+fn perhaps_distant(network: NetConditions, seed: u64) -> NetConditions {
+    let is_distant = random::stream(seed, "distance").random_ratio(1, 12);
+    if is_distant { NetConditions { delay_ms: 50..=53, ..network } } else { network }
 }
 
 /// Adds lost responses, and requests that arrive after their connection broke, to the network conditions.

@@ -182,7 +182,10 @@ impl Rest {
         let streams = call.method.is_server_streaming();
         let answered = async {
             if streams {
-                return Ok(self.lines(answers.await).await);
+                let mut response = self.lines(answers.await).await;
+                // By default, nginx passes nothing on until its buffer is full.
+                response.headers_mut().insert("x-accel-buffering", http::HeaderValue::from_static("no"));
+                return Ok(response);
             }
             let (headers, mut answers) = answers.await?;
             let message = answers.message().await?;

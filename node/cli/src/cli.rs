@@ -6,6 +6,7 @@
 //! Exit codes: 0 success, 3 a restore from a recovery file or a dry run has gaps, 64 invalid configuration or command line, 70 fatal error at run time.
 
 mod budget_admin;
+mod config_on_disk;
 mod journal_copy;
 mod kubernetes;
 mod proxy;
@@ -293,6 +294,12 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
     let warnings = std::mem::take(&mut examined.warnings);
     let (config, security) = match examined.into_parts() {
         Ok(parts) => parts,
+        // A VPN's address may not be up yet, so the supervisor must try again.
+        Err(error)
+            if error.is_only_missing(&["raft.listen", "api.listen", "metrics.listen", "lnurl.listen"]) =>
+        {
+            return fatal_error(&error.to_string());
+        }
         Err(error) => return usage_error(&error.to_string()),
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
@@ -311,6 +318,8 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
     for Problem { place, key, wrong, remedy, .. } in &warnings {
         tracing::warn!(place, config_key = key, remedy, "{wrong}");
     }
+    let load = config_on_disk::of_replica(&config, &args.overrides);
+    runtime.spawn(config_on_disk::watch(absolute(&args.config), load, |_| ()));
     // Boxing the future reduces compile time: `block_on` compiles a future of a concrete type three times.
     let outcome = runtime.block_on(muxd_server::server::run_with(config, security, disguise).boxed_local());
     telemetry.end();

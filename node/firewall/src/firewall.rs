@@ -164,6 +164,8 @@ pub struct Firewall {
     totals: Totals,
     /// When LND last listed its channels. `None` if a new list is needed at once.
     listed_at: Option<Duration>,
+    /// Whether an HTLC was resolved since then.
+    has_new_events: bool,
     last_resolved_ns: u64,
     releases: Vec<Release>,
     history: Vec<Forward>,

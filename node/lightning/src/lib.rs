@@ -9,6 +9,8 @@ pub mod invoice;
 pub mod keys;
 mod mac;
 pub mod onion;
+#[doc(hidden)]
+pub mod polling;
 pub mod screen;
 pub mod secrets;
 pub mod wrapper;

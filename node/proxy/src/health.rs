@@ -20,6 +20,7 @@ struct Observations {
     lacks_standby: bool,
     absent_interceptors: Vec<String>,
     cannot_close: bool,
+    config_error: String,
 }
 
 impl ProxyHealth {
@@ -43,12 +44,17 @@ impl ProxyHealth {
         std::mem::replace(&mut self.0.lock().cannot_close, cannot_close)
     }
 
+    pub(super) fn set_config_error(&self, error: &str) {
+        error.clone_into(&mut self.0.lock().config_error);
+    }
+
     pub(super) fn add_to(&self, status: FenceStatus) -> FenceStatus {
         let seen = self.0.lock();
         FenceStatus {
             lacks_standby: seen.lacks_standby,
             absent_interceptors: seen.absent_interceptors.clone(),
             cannot_close: seen.cannot_close,
+            config_error: seen.config_error.clone(),
             ..status
         }
     }

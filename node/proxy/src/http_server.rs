@@ -20,7 +20,7 @@ pub(super) fn serve(
 ) -> std::io::Result<HttpServer> {
     let router = liveness()
         .route("/metrics", get(move || std::future::ready(metrics_page(&metrics, ""))))
-        .route("/readyz", get(ready))
+        .route("/readyz", get(ready).options(ready))
         .with_state(slot_status);
     HttpServer::start(listener, router)
 }

@@ -147,6 +147,12 @@ impl Proxy {
         &self.addresses
     }
 
+    /// Tells the replicas why the configuration file on disk is invalid. An empty text means that it is valid.
+    #[doc(hidden)]
+    pub fn set_config_error(&self, error: &str) {
+        self.slot().health.set_config_error(error);
+    }
+
     /// Returns the listen address for metrics and probes.
     #[must_use]
     pub fn http(&self) -> SocketAddr {

@@ -44,7 +44,7 @@ pub use journal::{
 };
 pub use links::Links;
 pub(crate) use lnd_calls::tips::old_block_age;
-pub use reach::{ListedChannel, Reach, Visibility};
+pub use reach::{ListedChannel, NO_CHANNEL, PEERS_OFFLINE, Reach, Visibility};
 pub use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub use view::{FrontNodeView, NodeFacts, ProtectionGaps};

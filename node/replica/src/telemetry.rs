@@ -33,3 +33,8 @@ pub const EXIT_FATAL: i32 = 70;
 // Former names, which released programs may use.
 #[doc(hidden)]
 pub use self::{ExpiryMonitor as Expiries, MetricKind as Kind};
+
+#[doc(hidden)]
+pub fn count_failed_reload() {
+    metrics::counter!("mux_reload_failures_total").increment(1);
+}

@@ -14,6 +14,8 @@
 mod allowed;
 mod deliveries;
 mod dispatcher;
+#[doc(hidden)]
+pub mod egress;
 mod failures;
 mod feed;
 mod key;

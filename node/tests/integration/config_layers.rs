@@ -370,3 +370,29 @@ fn init_takes_addresses_for_every_replica_or_none() {
     assert!(text.contains("3 = \"c.example:7401\""));
     assert!(text.contains("listen = \"0.0.0.0:10009\""), "one port for all, reachable for clients");
 }
+
+#[test]
+fn a_listen_address_that_is_not_up_yet_ends_in_a_restartable_exit() {
+    let (_dir, config) = replica_config();
+    let output =
+        muxd(&["run", "--config", config.to_str().unwrap(), "--set", "raft.listen=192.0.2.1:9000"], &[]);
+    assert_eq!(output.status.code(), Some(70));
+    assert!(stderr(&output).contains("start its network interface"), "{}", stderr(&output));
+}
+
+#[test]
+fn the_password_of_the_egress_proxy_is_never_printed() {
+    let (_dir, config) = replica_config();
+    for (url, code) in [("http://me:hunter2@egress:3128", 0), ("socks5://me:hunter2@egress:1080", 64)] {
+        let set = format!("webhooks.proxy={url}");
+        let output = muxd(
+            &["check-config", "--print-config", "--config", config.to_str().unwrap(), "--set", &set],
+            &[],
+        );
+        let said = stderr(&output) + &String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.code() == Some(code) && said.contains("proxy") && !said.contains("hunter2"),
+            "{said}"
+        );
+    }
+}

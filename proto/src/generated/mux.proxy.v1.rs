@@ -326,6 +326,9 @@ pub struct FenceStatus {
     /// Whether the proxy's macaroon is known not to permit the protective force-close.
     #[prost(bool, tag = "43")]
     pub cannot_close: bool,
+    /// Why the proxy would not start with the configuration file that is on disk. Empty if it would.
+    #[prost(string, tag = "44")]
+    pub config_error: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `FenceStatus`.
 pub mod fence_status {

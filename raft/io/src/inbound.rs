@@ -133,6 +133,7 @@ impl ConnectionLimiter {
         // A failure to set `TCP_NODELAY` only adds latency.
         let _ = tcp.set_nodelay(true);
         metrics::gauge!("mux_connections", "listener" => self.listener).set(self.count() as f64);
+        metrics::gauge!("mux_connections_max", "listener" => self.listener).set(self.max as f64);
         let heard = Instant::now();
         let about = InboundConnectionInfo { address: tcp.peer_addr().ok(), calls: InFlightCalls::default() };
         let mut open = self.open.lock();
@@ -141,7 +142,15 @@ impl ConnectionLimiter {
         drop(open);
         let slot = ConnectionSlot { limiter: self.clone(), number, permit: Some(slot) };
         let waking = Box::pin(sleep_until(heard + self.silence));
-        InboundConnection { tcp, about, heard, waking, waits_in_silence: false, slot }
+        InboundConnection {
+            tcp,
+            about,
+            heard,
+            waking,
+            silence: self.silence,
+            waits_in_silence: false,
+            _slot: slot,
+        }
     }
 }
 
@@ -170,8 +179,9 @@ pub struct InboundConnection {
     heard: Instant,
     /// A timer that fires no later than the idle deadline.
     waking: Pin<Box<Sleep>>,
+    silence: Duration,
     waits_in_silence: bool,
-    slot: ConnectionSlot,
+    _slot: ConnectionSlot,
 }
 
 impl InboundConnection {
@@ -179,6 +189,12 @@ impl InboundConnection {
     #[must_use]
     pub const fn address(&self) -> Option<SocketAddr> {
         self.about.address
+    }
+
+    /// Replaces the listener's idle timeout with a longer one.
+    #[doc(hidden)]
+    pub const fn set_idle_timeout(&mut self, silence: Duration) {
+        self.silence = silence;
     }
 
     /// Suspends the idle timeout while a call is in flight, for protocols without keepalive messages. The operating
@@ -296,7 +312,7 @@ impl AsyncRead for InboundConnection {
         if self.waits_in_silence && self.about.calls.any() {
             self.heard = Instant::now();
         }
-        let silent_at = self.heard + self.slot.limiter.silence;
+        let silent_at = self.heard + self.silence;
         while self.waking.as_mut().poll(cx).is_ready() {
             if Instant::now() >= silent_at {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

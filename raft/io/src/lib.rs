@@ -1,6 +1,7 @@
 //! The I/O that replicas and proxies share, without consensus or storage.
 //!
 //! * `inbound`: connection limits and idle timeouts. `tls_listener`: accepts TLS connections.
+//! * [`connect`]: outbound connections.
 //! * `channel`: a gRPC connection that a simulation can replace. `tls_paths`: a replica's certificate files.
 //! * [`text_file`]: decoding of UTF-8 and UTF-16 text files. `listing`: lists in the log output.
 //!
@@ -8,6 +9,7 @@
 //! includes it.
 
 mod channel;
+pub mod connect;
 mod inbound;
 mod listing;
 pub mod text_file;

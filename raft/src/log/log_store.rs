@@ -1,8 +1,8 @@
 use super::memory::InMemoryLog;
-use super::unsynced::UnsyncedAppends;
 use super::writer::{LogWriter, PendingMetadataWrites, QueuedJob, WriterJob};
 use crate::blocking::BlockingRunner;
 use crate::codec::{entry, marks};
+use crate::disk_waits::DiskWaits;
 use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::machine::LogPosition;
@@ -36,7 +36,7 @@ pub(crate) struct LogStore {
     /// The commit position that the next job takes to the writer, which is not woken up just for it.
     unsent_commit: Arc<Mutex<Option<LogId>>>,
     urgent: PendingMetadataWrites,
-    unsynced: UnsyncedAppends,
+    unsynced: DiskWaits,
     id: StoreId,
 }
 
@@ -77,7 +77,7 @@ impl LogStore {
             jobs,
             unsent_commit: Arc::default(),
             urgent,
-            unsynced: UnsyncedAppends::default(),
+            unsynced: DiskWaits::default(),
             id,
         })
     }
@@ -126,6 +126,11 @@ impl LogStore {
         tracing::warn!(%snapshot, entries = cut.len(), "discarding Raft log entries that the latest snapshot supersedes");
         self.send(WriterJob::Truncate(cut)).await?;
         self.send(WriterJob::Purge { upto: snapshot, removed: Vec::new() }).await
+    }
+
+    /// Returns whether the disk has stopped syncing appends.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.unsynced.is_stalled(crate::disk_waits::LOG_STALL)
     }
 
     /// Waits for as long as appends have been waiting for the disk for more than `limit` without progress.

@@ -1,8 +1,8 @@
 use super::memory::RemovedEntry;
-use super::unsynced::UnsyncedAppend;
 use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::codec::marks;
 use crate::damage::CHECK_DISK;
+use crate::disk_waits::DiskWait;
 use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::mutant::{Mutant, planted};
@@ -77,7 +77,7 @@ pub(super) enum WriterJob {
     Append {
         records: Vec<Record>,
         done: IOFlushed<TypeConfig>,
-        unsynced: UnsyncedAppend,
+        unsynced: DiskWait,
     },
     Mark {
         mark: Mark,
@@ -128,7 +128,7 @@ struct WriteBatch {
 
 /// A caller to notify when the batch is durable.
 enum SyncWaiter {
-    Append(IOFlushed<TypeConfig>, UnsyncedAppend),
+    Append(IOFlushed<TypeConfig>, DiskWait),
     Mark(oneshot::Sender<io::Result<()>>),
 }
 

@@ -115,24 +115,26 @@ impl PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         deadline: Duration,
     ) -> Result<AppendResult<TypeConfig>, Error> {
-        let opened = self.heartbeat_stream.take();
-        let client = self.client();
-        let stream = AppendStream::new(self.peers.clone(), self.target);
+        let mut stream = self.heartbeat_stream.take();
         let beating = async {
-            let client = client?;
-            if let Some(mut heartbeat_stream) = opened
-                && let Ok(answer) = heartbeat_stream.beat(request.clone()).await
+            if let Some(opened) = &mut stream
+                && let Ok(answer) = opened.beat(request.clone()).await
             {
-                return Ok((answer, heartbeat_stream));
+                return Ok(answer);
             }
-            let mut heartbeat_stream = HeartbeatStream::open(stream, client).await?;
-            Ok((heartbeat_stream.beat(request).await?, heartbeat_stream))
+            let new =
+                HeartbeatStream::new(AppendStream::new(self.peers.clone(), self.target), self.client()?);
+            stream.insert(new).beat(request).await
         };
-        let (answer, heartbeat_stream) = self.call(RPCTypes::AppendEntries, deadline, beating).await?;
-        let result = wire::appended_from_pb(answer).map_err(|error| self.malformed(&error))?;
+        let answer = match self.client() {
+            Ok(_) => self.call(RPCTypes::AppendEntries, deadline, beating).await,
+            Err(status) => return Err(self.failed(RPCTypes::AppendEntries, &status)),
+        };
+        let result =
+            answer.and_then(|answer| wire::appended_from_pb(answer).map_err(|error| self.malformed(&error)));
         // The peer closes the stream after any unsuccessful response.
-        self.heartbeat_stream = result.is_ok().then_some(heartbeat_stream);
-        Ok(result)
+        self.heartbeat_stream = stream.filter(|_| matches!(result, Ok(Ok(_)) | Err(RPCError::Timeout(_))));
+        result
     }
 
     async fn send_snapshot(

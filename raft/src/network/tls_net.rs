@@ -1,14 +1,17 @@
 use super::net::{PeerNetwork, TrafficClass};
 use super::tls::TlsMaterial;
 use crate::types::ReplicaId;
+use hyper_util::rt::TokioIo;
+use mux_raft_io::connect::connect;
 use mux_raft_io::{ChannelError, PeerChannel};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Endpoint;
 use tower::ServiceExt as _;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Interval between HTTP/2 pings. A peer that vanishes without closing the connection is detected after this interval
 /// plus [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,14 +41,17 @@ impl PeerNetwork for TlsNet {
             .map_err(wrong)?
             .tls_config(self.tls.client(target))
             .map_err(wrong)?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        Ok(PeerChannel::new(endpoint.connect_lazy().map_err(ChannelError::new)))
+        let address = Arc::<str>::from(address);
+        let connector = tower::service_fn(move |_| {
+            let address = Arc::clone(&address);
+            async move { timeout(CONNECT_TIMEOUT, connect(&address)).await?.map(TokioIo::new) }
+        });
+        Ok(PeerChannel::new(endpoint.connect_with_connector_lazy(connector).map_err(ChannelError::new)))
     }
 
     fn generation(&self) -> u64 {

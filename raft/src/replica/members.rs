@@ -410,7 +410,9 @@ impl Membership {
                 matched,
                 lag: matched.map(|matched| last.saturating_sub(matched)),
                 heard_ms: heard.map(|heard| u64::try_from(heard.as_millis()).unwrap_or(u64::MAX)),
-                reachable: heard.is_some_and(|heard| heard <= self.local.timing.election_max),
+                // A follower whose log is stalled does not respond.
+                reachable: heard.is_some_and(|heard| heard <= self.local.timing.election_max)
+                    && !(me && self.local.log.is_stalled()),
                 leaving: leaving.contains(id),
             }
         };

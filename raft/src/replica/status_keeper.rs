@@ -189,6 +189,8 @@ pub(super) fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
         .set_logged(metrics.membership_config.nodes().map(|(id, node)| (*id, node.addr.clone())).collect());
     let status = status_of(core, metrics);
     export(&status, &core.local);
+    crate::disk_waits::export(core.local.log.is_stalled());
+    metrics::gauge!("mux_raft_election_timeout_seconds").set(core.local.timing.election_min.as_secs_f64());
     core.local.status.send_if_modified(|current| {
         let changed = *current != status;
         if changed {

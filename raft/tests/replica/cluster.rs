@@ -110,6 +110,8 @@ pub(crate) struct Cluster {
     pub(crate) clocks: BTreeMap<ReplicaId, OffsetClock>,
     /// Overrides of the highest feature level that a replica supports, to simulate older versions.
     pub(crate) levels: BTreeMap<ReplicaId, u16>,
+    /// The simulated duration of each replica's next syncs, where it is not the usual one.
+    pub(crate) sync_times: Arc<parking_lot::Mutex<BTreeMap<ReplicaId, Duration>>>,
     pub(crate) engines: BTreeMap<ReplicaId, Arc<dyn OpenEngine>>,
     pub(crate) archives: BTreeMap<ReplicaId, Arc<MemoryArchive>>,
     /// The network, if `is_simulated`.
@@ -165,6 +167,7 @@ impl Cluster {
             partitions: Partitions::default(),
             clocks: members.keys().map(|id| (*id, clock())).collect(),
             levels: BTreeMap::new(),
+            sync_times: Arc::default(),
             engines: BTreeMap::new(),
             archives: BTreeMap::new(),
             net: MemoryNetwork::default(),
@@ -298,7 +301,14 @@ impl Cluster {
         if self.is_simulated {
             self.net.revive(id);
             wiring.net = Some(self.net.net_of(id));
-            let takes = |work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO };
+            let times = Arc::clone(&self.sync_times);
+            let takes = move |work| {
+                if work == BlockingWork::LogSync {
+                    times.lock().get(&id).copied().unwrap_or(SYNC)
+                } else {
+                    Duration::ZERO
+                }
+            };
             wiring.blocking = BlockingRunner::inline(takes);
         }
         if let Some(archive) = self.archives.get(&id) {

@@ -179,3 +179,60 @@ fn failover_elects_the_follower_with_the_longest_log_over_one_with_a_lower_id() 
         cluster.stop_all().await;
     });
 }
+
+#[test]
+fn a_leader_whose_sync_hangs_hands_over_to_a_voter_that_is_not_stalled() {
+    simulate(async {
+        let (mut cluster, leader, others) = start_connected(5).await;
+        let (hangs, hang) = (Instant::now(), Duration::from_secs(60));
+        cluster.sync_times.lock().extend([(leader, hang), (others[0], hang)]);
+        let successor = || cluster.status(others[1]).leader.filter(|id| *id != leader);
+        eventually("a new leader", || successor().is_some()).await;
+        let next = successor().unwrap();
+        assert!(
+            hangs.elapsed() < Duration::from_secs(5) && next != others[0],
+            "{next} {:?}",
+            hangs.elapsed()
+        );
+        assert!(cluster.running[&leader].is_log_stalled());
+        cluster.commit(next, crate::cluster::command()).await;
+        cluster.sync_times.lock().clear();
+        sleep(hang).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_stalled_leader_without_a_successor_does_not_count_as_reachable() {
+    simulate(async {
+        let (mut cluster, leader, _) = start_connected(3).await;
+        cluster.sync_times.lock().extend((1..=3).map(|id| (id, Duration::from_secs(20))));
+        sleep(Duration::from_secs(4)).await;
+        let members = cluster.running[&leader].members().await.unwrap_or_default();
+        assert!(members.iter().all(|member| !member.reachable), "{members:?}");
+        cluster.sync_times.lock().clear();
+        sleep(Duration::from_secs(30)).await;
+        cluster.commit(cluster.leader().await, crate::cluster::command()).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_distant_cluster_recovers_from_a_passing_delay() {
+    simulate(async {
+        let (mut cluster, leader, _) = start_connected(3).await;
+        // Opening a stream takes one more round trip.
+        cluster.net.delay_responses("/mux.raft.v1.RaftTransport/StreamAppend", Duration::from_millis(100));
+        for (one_way_ms, lasts_ms) in [(50, 2_000), (110, 300), (50, 2_000)] {
+            cluster
+                .members
+                .values()
+                .for_each(|at| cluster.net.delay_messages(at, Duration::from_millis(one_way_ms)));
+            sleep(Duration::from_millis(lasts_ms)).await;
+        }
+        assert!((1..=3).all(|id| cluster.status(id).quorum));
+        let members = cluster.running[&leader].members().await.unwrap();
+        assert!(members.iter().all(|member| member.reachable), "{members:?}");
+        cluster.stop_all().await;
+    });
+}

@@ -269,7 +269,12 @@ impl ActiveFaults {
 
     pub(super) fn slow_disk(&mut self, env: &Environment, which: Option<usize>) -> bool {
         let Some(at) = which.or_else(|| self.pick_replica(env)) else { return false };
-        let least = self.rng.random_range(20..=1_500);
+        // Every fourth disk hangs for so long that a leader hands over.
+        let drawn = self.rng.random_range(20..=1_500);
+        let least = if drawn % 4 == 0 { drawn + 2_000 } else { drawn };
+        if let Some(node) = env.lnds.get(at) {
+            node.receipts().set_sync_delay(std::time::Duration::from_millis(least / 2));
+        }
         let latency = DiskLatency { sync_ms: least..=least * 2, other_ms: 0..=least };
         env.log_replica(at, format_args!("slow disk: {least} ms"));
         env.hosts[at].disk().set_latency(latency);
@@ -427,6 +432,9 @@ impl World {
             FaultRecoveryAction::Disk(at) => {
                 let disk = self.env.hosts[*at].disk().clone();
                 disk.set_health(DiskHealth::Works);
+                if let Some(node) = self.env.lnds.get(*at) {
+                    node.receipts().set_sync_delay(std::time::Duration::ZERO);
+                }
                 disk.set_latency(self.env.swarm.disk.clone());
                 if let Some((_, until)) = self.faults.blamed.get_mut(&self.env.hosts[*at].host_id()) {
                     until.get_or_insert(self.env.now);

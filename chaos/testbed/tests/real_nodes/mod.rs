@@ -6,6 +6,7 @@
 #[macro_use]
 mod backend;
 
+mod big_node;
 mod chain;
 mod circuitbreaker;
 mod cln_node;

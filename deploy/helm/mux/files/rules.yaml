@@ -139,6 +139,28 @@ groups:
           summary: "{{ $labels.job }}: {{ $labels.key }} differs between the replicas; muxcli status names them"
           runbook_url: deploy/runbooks/MuxConfigurationDiffers.md
 
+      - alert: MuxConfigInvalid
+        expr: |
+          max by (job, namespace, peer, node) (mux_alarm_active{name="MuxConfigInvalid",isolated=""}
+          or mux_alarm_active{name="MuxConfigInvalid"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          * on (job, namespace, peer) group_left (instance) (topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) group by (job, namespace, peer) (mux_alarm_active{name="MuxConfigInvalid"}))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a replica or a proxy would not start with its configuration file"
+          runbook_url: deploy/runbooks/MuxConfigInvalid.md
+
+      - alert: MuxTimeoutsShort
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxTimeoutsShort",isolated=""}
+          or mux_alarm_active{name="MuxTimeoutsShort"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the Raft timeouts are too short for the network or the disks"
+          runbook_url: deploy/runbooks/MuxTimeoutsShort.md
+
       - alert: MuxDefinitionRejected
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxDefinitionRejected",isolated=""}
@@ -227,6 +249,16 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the files of {{ $labels.instance }} were deleted or replaced; do not restart it yet"
           runbook_url: deploy/runbooks/MuxDataLost.md
+
+      - alert: MuxDiskStalled
+        expr: |
+          max without (name, severity, area, peer) (mux_alarm_active{name="MuxDiskStalled"}
+          and on (job, namespace, instance, peer) mux_replica_info)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} does not respond ({{ $labels.what }})"
+          runbook_url: deploy/runbooks/MuxDiskStalled.md
 
       - alert: MuxDiskReserve
         expr: |
@@ -499,6 +531,16 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the largest receivable payment is below the threshold {{ $labels.when }}"
           runbook_url: deploy/runbooks/MuxReceivableLow.md
+
+      - alert: MuxNoPeers
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxNoPeers",isolated=""}
+          or mux_alarm_active{name="MuxNoPeers"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: no payment can arrive, because every peer of every front node is offline"
+          runbook_url: deploy/runbooks/MuxNoPeers.md
 
       - alert: MuxOfferUnreachable
         expr: |

@@ -19,8 +19,9 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::server::Connected as _;
 
-/// The time for a client to send a request's headers, counted from the end of the previous request.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for a client to send a request's headers, counted from the end of the previous request. It exceeds the idle
+/// timeouts of the usual load balancers, which must be the ones that close a connection.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(620);
 
 /// The size limit for a request's headers, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -52,6 +53,7 @@ impl Http1 {
             return Some(connection);
         }
         connection.get_mut().0.may_wait_in_silence();
+        connection.get_mut().0.set_idle_timeout(HEAD_TIMEOUT);
         let about = connection.connect_info();
         self.rest.tasks().spawn(serve(self.rest.clone(), connection, about, self.stop.clone()));
         None

@@ -167,7 +167,11 @@ async fn serve(args: &ProxyArgs) -> Result<Option<SignalRelay>, StartError> {
     }
     // systemd follows a change of the main process. Without it, a standby that has taken over is an orphan.
     let is_under_systemd = std::env::var_os("NOTIFY_SOCKET").is_some();
+    let overrides = args.overrides.clone();
+    let load = move |file: &std::path::Path| Ok(ProxyConfig::load(file, &overrides).map(drop)?);
+    let report = |error: &str| proxy.set_config_error(error);
     let (has_successor, child) = tokio::select! {
+        () = super::config_on_disk::watch(absolute(&args.config), load, report) => (false, None),
         signal = &mut signal => {
             tracing::info!(signal, "stopping");
             (false, None)
@@ -227,6 +231,7 @@ async fn run_until_reloaded(proxy: &Proxy, metrics: &PrometheusHandle, hangup: &
             match hand_over(proxy).await {
                 Ok(pid) => return pid,
                 Err(error) => {
+                    telemetry::count_failed_reload();
                     tracing::error!(%error, "SIGHUP: hot restart failed; this proxy keeps running")
                 }
             }

@@ -8,6 +8,7 @@ use crate::score::ChannelTotals;
 use mux_machine::types::NodePubkey;
 use mux_proto::mux::v1::Forward;
 use muxd_lightning::htlc::HtlcId;
+use muxd_lightning::polling::idle_interval;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -70,6 +71,7 @@ impl Firewall {
     /// Handles a resolution. LND reports most HTLCs twice, and the first report counts.
     pub fn resolve(&mut self, now: Duration, event: Resolved) {
         self.unlisted.remove(&event.id);
+        self.has_new_events = true;
         if !self.channels.contains_key(&event.id.chan_id) && !self.htlcs.contains_key(&event.id) {
             // LND's own payment creates inbound liquidity, but the event does not have the amount.
             if event.outcome == Outcome::Settled
@@ -166,7 +168,9 @@ impl Firewall {
     /// Returns whether the caller should list LND's channels.
     #[must_use]
     pub fn needs_list(&self, now: Duration) -> bool {
-        self.listed_at.is_none_or(|at| now >= at + LIST_INTERVAL)
+        let is_idle = !self.has_new_events && self.htlcs.is_empty() && self.unlisted.is_empty();
+        let interval = idle_interval(LIST_INTERVAL, if is_idle { self.channels.len() } else { 0 });
+        self.listed_at.is_none_or(|at| now >= at + interval)
     }
 
     /// Returns whether the last channel list showed this channel as active.
@@ -178,6 +182,7 @@ impl Firewall {
     /// Records that a channel list was requested. A later [`Self::request_list`] asks for another one.
     pub const fn list_requested(&mut self, now: Duration) {
         self.listed_at = Some(now);
+        self.has_new_events = false;
     }
 
     /// Reconciles the firewall with a channel list that was requested at `asked_at`.

@@ -60,14 +60,21 @@ impl Gaps {
         true
     }
 
-    /// Closes the gaps that the replica has seen in full, and returns their kinds.
-    pub(super) fn close(&mut self, request: CloseGaps, persists: impl Fn(Kind) -> bool) -> Vec<Kind> {
+    /// Closes the gaps that the replica has seen in full, and returns their kinds. `was_only_slow` says that no record of the
+    /// open WRITE_FAILED gap was lost.
+    pub(super) fn close(
+        &mut self,
+        request: CloseGaps,
+        was_only_slow: bool,
+        persists: impl Fn(Kind) -> bool,
+    ) -> Vec<Kind> {
         let mut kinds = Vec::new();
         for (kind, (gap, grew_at)) in self.open.clone() {
             if (grew_at..=self.revision).contains(&request.revision) && !persists(kind) {
                 self.open.remove(&kind);
                 kinds.push(kind);
-                let is_repairable = matches!(kind, Kind::Crashed | Kind::Unused | Kind::SlotNotHeld);
+                let is_repairable = matches!(kind, Kind::Crashed | Kind::Unused | Kind::SlotNotHeld)
+                    || (kind == Kind::WriteFailed && was_only_slow);
                 if !(request.is_caught_up && is_repairable) && kind != Kind::FencedSettle {
                     self.add_closed(JournalGap { covered_after_ms: request.time_ms, ..gap });
                 }

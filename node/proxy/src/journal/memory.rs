@@ -42,6 +42,11 @@ impl MemoryJournalDisk {
         }
     }
 
+    /// Makes each further sync take this much longer.
+    pub fn set_sync_delay(&self, delay: Duration) {
+        self.0.lock().stall = delay;
+    }
+
     /// Makes the disk behave as if it were full: files can only be read and removed.
     pub fn set_failing(&self, is_failing: bool) {
         let mut state = self.0.lock();

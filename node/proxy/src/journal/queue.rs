@@ -65,6 +65,8 @@ pub(super) struct WriteQueue {
     is_no_receipt_saved: bool,
     /// Whether acknowledged records were lost. The writer's next cursor would skip them.
     must_refuse_cursor: bool,
+    /// Whether only missed deadlines caused the open WRITE_FAILED gap. After a lost record, the cursor may be past it.
+    was_only_slow: bool,
 }
 
 impl WriteQueue {
@@ -85,6 +87,7 @@ impl WriteQueue {
             is_closed: false,
             is_no_receipt_saved: false,
             must_refuse_cursor: false,
+            was_only_slow: false,
         };
         queue.extend_gap(Kind::SlotNotHeld);
         queue
@@ -130,6 +133,7 @@ impl WriteQueue {
     /// Queues a record. A failing journal does so too, because its next attempt may succeed.
     fn push(&mut self, record: &SealedRecord) {
         if self.next.frames.len() >= QUEUED_BYTES_MAX {
+            self.was_only_slow = false;
             return self.fail(TOO_SLOW.into());
         }
         if self.write_error.is_some() {
@@ -234,6 +238,7 @@ impl WriteQueue {
         if next > now {
             return next;
         }
+        self.was_only_slow |= !self.gaps.is_open(Kind::WriteFailed);
         self.fail(TOO_SLOW.into());
         now + WAIT_MAX
     }
@@ -246,6 +251,7 @@ impl WriteQueue {
     pub(super) fn finish_batch(&mut self, outcome: BatchOutcome) {
         (self.index, self.volatile_reason) = (outcome.index, outcome.volatile_reason);
         self.backup_time_ms = self.backup_time_ms.max(outcome.backup_time_ms);
+        self.was_only_slow &= outcome.error.is_none() && outcome.gaps.is_empty() && !outcome.is_rolled_back;
         self.gaps.extend(outcome.gaps);
         self.must_refuse_cursor |= outcome.is_rolled_back;
         if let Some(error) = outcome.error {
@@ -259,7 +265,9 @@ impl WriteQueue {
             self.write_error = None;
         }
         for request in batch.waiters.closes {
-            let closed = self.gaps.close(request, |kind| kind == Kind::SlotNotHeld && !self.is_slot_held);
+            let closed = self
+                .gaps
+                .close(request, self.was_only_slow, |kind| kind == Kind::SlotNotHeld && !self.is_slot_held);
             self.next.save |= !closed.is_empty();
         }
         batch.waiters.releases.into_iter().for_each(|release| release());

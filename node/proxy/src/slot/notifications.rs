@@ -131,8 +131,19 @@ async fn follow_channels(
     feed: &ChannelFeed,
     notifications: &mpsc::Sender<LndNotification>,
 ) {
-    loop {
-        if let Ok(events) = client.channel_events().await {
+    for is_again in [false].into_iter().chain(std::iter::repeat(true)) {
+        let mut subscribing = std::pin::pin!(client.channel_events());
+        let answer = match tokio::time::timeout(RETRY, &mut subscribing).await {
+            Ok(answer) => answer,
+            // LND confirms a subscription only with its first event, so a list must cover the interruption.
+            Err(_) => {
+                if is_again {
+                    let _ = notifications.send(LndNotification::ChannelChanged).await;
+                }
+                subscribing.await
+            }
+        };
+        if let Ok(events) = answer {
             // The task outlives a lost slot, because a replica verifies a new channel only on an unbroken subscription.
             let _ = task::spawn(read_channel_events(events, feed.publisher(), notifications.clone())).await;
         }

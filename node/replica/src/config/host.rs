@@ -83,12 +83,14 @@ impl Config {
                     let remedy = match error.kind() {
                         ErrorKind::AddrInUse => "stop the process that uses the port, or choose another port",
                         ErrorKind::AddrNotAvailable => {
-                            "use an address of this machine, or 0.0.0.0 for all of them"
+                            "start its network interface, or use an address of this machine, or 0.0.0.0 for all of them"
                         }
                         ErrorKind::PermissionDenied => "choose a port of 1024 or more",
                         _ => "choose another address",
                     };
-                    problems.push(Problem::new(key, format!("cannot listen on {address}: {error}"), remedy));
+                    let problem = Problem::new(key, format!("cannot listen on {address}: {error}"), remedy);
+                    problems
+                        .push(Problem { is_missing: error.kind() == ErrorKind::AddrNotAvailable, ..problem });
                 }
             }
         }

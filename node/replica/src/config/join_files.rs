@@ -25,6 +25,8 @@ pub struct DefinitionSources {
     pub join_file_count: usize,
     /// Whether `webhooks.allow` is set, even to an empty list.
     pub has_webhook_networks: bool,
+    /// `webhooks.proxy`.
+    pub webhook_proxy: Option<crate::webhook::egress::EgressProxy>,
 }
 
 impl DefinitionSources {

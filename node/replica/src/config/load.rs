@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Keys that [`keys_of`] does not find in the example, and whose misspelled variable would leave a protection off.
-const UNLISTED_KEYS: [&str; 3] =
-    ["security.revoked_root_keys", "security.client_ca", "security.seed_command"];
+const UNLISTED_KEYS: [&str; 4] =
+    ["security.revoked_root_keys", "security.client_ca", "security.seed_command", "webhooks.proxy"];
 
 /// A loaded configuration with its errors and warnings.
 pub struct CheckedConfig {
@@ -75,11 +75,17 @@ impl CheckedConfig {
     /// them: use [`CheckedConfig::into_parts`].
     pub fn into_config(mut self) -> Result<Config, ConfigError> {
         // Such a program treats the nodes of initial join files as configured.
-        self.security.definition = DefinitionSources::default();
+        let webhook_proxy = self.security.definition.webhook_proxy.take();
+        self.security.definition = DefinitionSources { webhook_proxy, ..DefinitionSources::default() };
         self.security.monitoring = Monitoring::default();
         if self.security != Security::default() {
             let wrong = "this program does not apply the section";
-            let section = if self.security.paying_nodes.is_empty() { "security" } else { "paying_nodes" };
+            let section =
+                match (&self.security.definition.webhook_proxy, self.security.paying_nodes.is_empty()) {
+                    (Some(_), _) => "webhooks.proxy",
+                    (None, true) => "security",
+                    (None, false) => "paying_nodes",
+                };
             let problem = Problem::new(section, wrong, "use muxd, or remove the section");
             self.problems.extend(placed(vec![problem], &self.layers));
         }

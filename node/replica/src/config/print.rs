@@ -40,6 +40,11 @@ pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources
         webhooks.remove("allow");
         text.push_str("# webhooks.allow is not set: `muxcli settings` has the value in the Raft log.\n");
     }
+    if let Some((Value::Table(webhooks), proxy)) =
+        table.get_mut("webhooks").zip(definition.webhook_proxy.as_ref())
+    {
+        webhooks.insert("proxy".into(), proxy.to_string().into());
+    }
     for file in initial_files {
         let _ = writeln!(
             text,

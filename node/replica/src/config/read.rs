@@ -4,6 +4,7 @@ use super::join_files::JoinBlock;
 use super::monitoring;
 use super::sections::{Config, FrontNode, Lnurl, Telemetry};
 use super::security::Security;
+use crate::webhook::egress::EgressProxy;
 use figment::value::{Dict, Value};
 use muxd_common::config::{ConfigReader, Problem};
 use serde::Deserialize;
@@ -14,6 +15,21 @@ use std::collections::BTreeSet;
 struct InitialZone {
     #[serde(default)]
     initial_zone: String,
+}
+
+/// The key of `[webhooks]` that `Webhooks` has no field for.
+#[derive(Deserialize)]
+struct WebhookProxy {
+    #[serde(default, deserialize_with = "proxy_of")]
+    proxy: Option<EgressProxy>,
+}
+
+fn proxy_of<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<EgressProxy>, D::Error> {
+    let text = String::deserialize(from)?;
+    let invalid = |wrong| {
+        serde::de::Error::custom(format!("{wrong}: write http://HOST:PORT or http://USER:PASSWORD@HOST:PORT"))
+    };
+    Some(text).filter(|text| !text.is_empty()).map(|text| text.parse().map_err(invalid)).transpose()
 }
 
 /// A deserialized configuration and the errors found while reading it.
@@ -42,6 +58,11 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
         let zone: Dict = cluster.remove_entry("initial_zone").into_iter().collect();
         security.definition.initial_zone =
             reader.table::<InitialZone>("cluster", zone, &Dict::new()).initial_zone;
+    }
+    if let Some(Value::Dict(_, webhooks)) = given.get_mut("webhooks") {
+        let proxy: Dict = webhooks.remove_entry("proxy").into_iter().collect();
+        security.definition.webhook_proxy =
+            reader.table::<WebhookProxy>("webhooks", proxy, &Dict::new()).proxy;
     }
     if is_command_given && let Some(Value::Dict(_, cluster)) = given.get_mut("cluster") {
         // The file is not read then, but its directory is where the bootstrap marker is looked for.

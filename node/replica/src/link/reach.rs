@@ -203,6 +203,11 @@ fn score_of(peer: NodePubkey, list: &ChannelList, facts: &GraphFacts) -> u32 {
     })
 }
 
+#[doc(hidden)]
+pub const NO_CHANNEL: &str = "it has no active channel";
+#[doc(hidden)]
+pub const PEERS_OFFLINE: &str = "it has no active channel, because all its peers are offline";
+
 fn obstacle(list: &ChannelList, facts: &GraphFacts) -> &'static str {
     let any = |test: fn(&ListedChannel) -> bool| list.channels.iter().any(test);
     let is_disabled =
@@ -218,8 +223,10 @@ fn obstacle(list: &ChannelList, facts: &GraphFacts) -> &'static str {
         "its channels have no free HTLC slot"
     } else if any(|one| one.channel.is_active) {
         "its active channels have no inbound liquidity"
+    } else if list.channels.is_empty() {
+        NO_CHANNEL
     } else {
-        "it has no active channel"
+        PEERS_OFFLINE
     }
 }
 

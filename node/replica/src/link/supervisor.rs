@@ -88,9 +88,9 @@ const TIP_FRESH: Duration = Duration::from_secs(15);
 /// immediately.
 const STREAM_GOOD_AFTER: Duration = Duration::from_secs(2);
 
-/// Time without a channel list after which a node counts as having no inbound liquidity, so that invoices use other
+/// The delay of a channel list after which a node counts as having no inbound liquidity, so that invoices use other
 /// nodes. The list is normally refreshed every 30 s, or about every two minutes if the call takes 10 s.
-const CHANNELS_UNKNOWN_AFTER: Duration = Duration::from_secs(300);
+const CHANNELS_UNKNOWN_AFTER: Duration = Duration::from_secs(270);
 
 /// Delay between attempts to take an occupied interceptor slot while there is no quorum.
 const DEGRADED_RETRY: Duration = Duration::from_secs(2);
@@ -159,8 +159,8 @@ pub(super) struct Supervisor {
     backoff: Backoff,
     logged_errors: LoggedErrors,
     tip_at: Option<Instant>,
-    /// Time at which LND last listed its channels, or at which this replica connected if that is later.
-    listed_at: Instant,
+    /// The time at which the next channel list is due.
+    list_due_at: Instant,
     scanned_at: Instant,
     scan_due: bool,
     handover_at: Option<Instant>,
@@ -221,7 +221,7 @@ impl Supervisor {
             wake_at: None,
             backoff: Backoff::new(&timing),
             tip_at: None,
-            listed_at: now,
+            list_due_at: now,
             scanned_at: now,
             scan_due: false,
             handover_at: None,
@@ -405,18 +405,11 @@ impl Supervisor {
                 self.with_core(|core, state, now| core.committed(chan_id, &commitment, state, now));
             }
             FrontNodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
-            FrontNodeUpdate::Channels {
-                active,
-                room,
-                sums,
-                is_public,
-                listing,
-                lifetimes,
-                channels,
-                asked_at,
-            } => {
-                self.listed_at = Instant::now();
-                self.channels.listed(&lifetimes);
+            FrontNodeUpdate::Channels { active, room, sums, is_public, channels, list } => {
+                if let Some(list) = &list {
+                    self.list_due_at = list.next_at;
+                    self.channels.listed(&list.lifetimes);
+                }
                 self.publish_channels(channels);
                 self.verify_channels();
                 let mut status = self.parts.status.write();
@@ -426,8 +419,10 @@ impl Supervisor {
                 drop(status);
                 self.metrics.room(room);
                 self.with_core(|core, state, now| core.channels(active, state, now));
-                if self.held_since.is_some_and(|since| since <= asked_at) {
-                    self.with_core(|core, state, now| core.listed(&listing, state, now));
+                if let Some(list) =
+                    list.filter(|list| self.held_since.is_some_and(|since| since <= list.asked_at))
+                {
+                    self.with_core(|core, state, now| core.listed(&list.listing, state, now));
                 }
                 self.metrics.undelivered(self.core.undelivered());
             }
@@ -446,7 +441,7 @@ impl Supervisor {
         self.metrics.kind(client.kind());
         self.client = Some(client);
         self.is_checked = is_checked;
-        self.listed_at = Instant::now();
+        self.list_due_at = Instant::now();
         self.comparison_changed();
         self.admitted();
     }
@@ -551,7 +546,7 @@ impl Supervisor {
             self.tip_at = None;
             self.set_tip(None);
         }
-        if self.client.is_some() && self.listed_at.elapsed() > CHANNELS_UNKNOWN_AFTER {
+        if self.client.is_some() && self.list_due_at.elapsed() > CHANNELS_UNKNOWN_AFTER {
             self.channels_unknown();
         }
         let is_starting = !self.raft.quorum && self.started.elapsed() < FIRST_QUORUM_MAX;

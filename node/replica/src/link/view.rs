@@ -17,8 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The time without a response to `GetInfo` after which the chain backend counts as stalled. The call waits for that
-/// backend, and is repeated every five seconds.
+/// The time without a confirmed tip after which the chain backend counts as stalled. It is asked every five seconds.
 const CHAIN_STALLED_AFTER: Duration = Duration::from_secs(9);
 
 /// The time in which a link recovers from a join, a link move or a reload of the proxy.

@@ -5,6 +5,7 @@
 
 use super::allowed::AllowedNetworks;
 use super::deliveries::Failure;
+use super::egress::EgressProxy;
 use super::key::SigningKey;
 use super::message::Message;
 use super::target::Target;
@@ -18,6 +19,8 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use mux_raft_io::connect::{alternate, race};
+use muxd_common::public_ip::{is_public, reached};
 use muxd_common::task;
 use parking_lot::Mutex;
 use rustls::crypto::ring;
@@ -88,6 +91,7 @@ pub struct SystemNetwork;
 #[async_trait::async_trait]
 impl WebhookNetwork for SystemNetwork {
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        // Not a remembered address, which may now be another host's: without TLS, nothing would notice.
         Ok(tokio::net::lookup_host((host, port)).await?.collect())
     }
 
@@ -114,6 +118,7 @@ pub struct Sender {
     pub(super) allowed: AllowedNetworks,
     outside: Arc<dyn WebhookNetwork>,
     tls: TlsConnector,
+    proxy: Option<EgressProxy>,
     /// Identifies the additional CAs.
     pub(super) authorities: String,
 }
@@ -198,7 +203,14 @@ impl Sender {
             .with_no_client_auth();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         let authorities = digest(added.iter().map(Vec::as_slice));
-        Ok(Self { allowed, outside, tls: TlsConnector::from(Arc::new(config)), authorities })
+        Ok(Self { allowed, outside, tls: TlsConnector::from(Arc::new(config)), proxy: None, authorities })
+    }
+
+    /// Returns a sender that reaches public addresses through this proxy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn through(self, proxy: Option<EgressProxy>) -> Self {
+        Self { proxy, ..self }
     }
 
     /// Returns a sender that may reach the networks of the cluster's definition instead of its own.
@@ -209,6 +221,7 @@ impl Sender {
             allowed: AllowedNetworks(networks.to_vec()),
             outside: Arc::clone(&self.outside),
             tls: self.tls.clone(),
+            proxy: self.proxy.clone(),
             authorities: self.authorities.clone(),
         }
     }
@@ -218,6 +231,11 @@ impl Sender {
     /// # Errors
     /// Fails if the target has no address, or if none of its addresses is allowed.
     pub async fn addresses(&self, target: &Target) -> Result<Vec<SocketAddr>, ResolveError> {
+        Ok(self.resolve(target).await?.0)
+    }
+
+    /// Also returns whether all addresses of the name are public.
+    async fn resolve(&self, target: &Target) -> Result<(Vec<SocketAddr>, bool), ResolveError> {
         let unknown = |why| ResolveError { why, is_forbidden: false };
         let found = match target.address() {
             Some(address) => vec![SocketAddr::new(address, target.port)],
@@ -227,8 +245,8 @@ impl Sender {
                 .await
                 .map_err(|error| unknown(format!("{} is not found: {error}", target.host)))?,
         };
-        let mut refused = None;
-        let judged = found.into_iter().filter(|found| {
+        let (mut refused, is_external) = (None, found.iter().all(is_external));
+        let judged = alternate(found).into_iter().filter(|found| {
             let judged = self.allowed.judge(found.ip(), target.is_encrypted);
             judged.map_err(|why| refused = Some(why)).is_ok()
         });
@@ -239,7 +257,7 @@ impl Sender {
                 None => unknown(format!("{} has no address", target.host)),
             });
         }
-        Ok(allowed)
+        Ok((allowed, is_external))
     }
 
     /// Makes one delivery attempt. `time_s` is the current time, in seconds since the Unix epoch.
@@ -283,24 +301,43 @@ impl Sender {
     }
 
     async fn connect(&self, target: &Target) -> anyhow::Result<Connection> {
-        let mut why = String::new();
-        for address in self.addresses(target).await.map_err(|error| anyhow!(error.why))? {
-            match self.connect_to(address, target).await {
-                Ok(connection) => return Ok(connection),
-                Err(error) => why = format!("{address}: {error}"),
-            }
+        let (addresses, is_all_external) = self.resolve(target).await.map_err(|error| anyhow!(error.why))?;
+        // Many proxies allow only names. If one resolves the name differently, TLS keeps the request from another host.
+        if let Some(proxy) = self
+            .proxy
+            .as_ref()
+            .filter(|_| is_all_external && target.is_encrypted && target.address().is_none())
+        {
+            let tunnel = proxy.tunnel(&*self.outside, &format!("{}:{}", target.host, target.port)).await?;
+            return Ok(self.secure(tunnel, target).await?);
         }
-        Err(anyhow!(why))
+        let attempt = |address| async move {
+            self.connect_to(address, target)
+                .await
+                .map_err(|error| io::Error::other(format!("{address}: {error}")))
+        };
+        Ok(race(addresses, attempt).await?)
     }
 
     async fn connect_to(&self, address: SocketAddr, target: &Target) -> io::Result<Connection> {
-        let stream = self.outside.connect(address).await?;
+        let stream = match self.proxy.as_ref().filter(|_| is_external(&address)) {
+            Some(proxy) => proxy.tunnel(&*self.outside, &address.to_string()).await?,
+            None => self.outside.connect(address).await?,
+        };
+        self.secure(stream, target).await
+    }
+
+    async fn secure(&self, stream: Box<dyn ByteStream>, target: &Target) -> io::Result<Connection> {
         if !target.is_encrypted {
             return open(stream).await;
         }
         let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
         open(self.tls.connect(name, stream).await?).await
     }
+}
+
+fn is_external(address: &SocketAddr) -> bool {
+    is_public(reached(address.ip()))
 }
 
 async fn open(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> io::Result<Connection> {

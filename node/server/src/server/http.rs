@@ -32,11 +32,12 @@ pub(super) fn router_with(
     metrics: PrometheusHandle,
     alarms: Arc<AlarmGauge>,
 ) -> Router {
+    // HAProxy checks with OPTIONS by default.
     Router::new()
         .route("/metrics", get(own_metrics))
-        .route("/livez", get(livez))
-        .route("/readyz", get(readyz))
-        .route("/readyz/without-quorum", get(readyz_without_quorum))
+        .route("/livez", get(livez).options(livez))
+        .route("/readyz", get(readyz).options(readyz))
+        .route("/readyz/without-quorum", get(readyz_without_quorum).options(readyz_without_quorum))
         .with_state(ProbeState { readiness, metrics, alarms })
 }
 

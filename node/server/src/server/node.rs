@@ -458,6 +458,7 @@ async fn update_gauges_and_health(
         let undetermined = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));
         readiness.set_in_doubt(u64::try_from(undetermined).unwrap_or(u64::MAX));
         readiness.set_lost_files(consensus.lost_files().is_some());
+        readiness.set_log_stalled(consensus.is_log_stalled());
         readiness.set_lacks_key(context.record_missing_key());
         let ready = readiness.is_ready_for(CallClass::Any);
         metrics::gauge!("mux_ready").set(f64::from(u8::from(ready)));

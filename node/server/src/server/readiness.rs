@@ -13,7 +13,7 @@ const APPLY_LAG_MAX: u64 = 1_000;
 /// Returns whether calls of this class can be served even if `check` fails.
 fn does_without(class: CallClass, check: &str) -> bool {
     class == CallClass::WithoutQuorum
-        && matches!(check, "admitted" | "leader" | "quorum" | "peers" | "reconciled" | "applied")
+        && matches!(check, "admitted" | "leader" | "quorum" | "peers" | "reconciled" | "applied" | "disk")
 }
 
 /// The result of one readiness check.
@@ -34,6 +34,7 @@ pub struct Readiness {
     serving: AtomicBool,
     draining: AtomicBool,
     has_lost_files: AtomicBool,
+    is_log_stalled: AtomicBool,
     lacks_key: AtomicBool,
     undetermined: AtomicU64,
 }
@@ -58,6 +59,10 @@ impl Readiness {
     /// Records whether the replica has lost its files. Its state then never catches up, so it must get no calls at all.
     pub(crate) fn set_lost_files(&self, has_lost: bool) {
         self.has_lost_files.store(has_lost, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_log_stalled(&self, is_stalled: bool) {
+        self.is_log_stalled.store(is_stalled, Ordering::Relaxed);
     }
 
     /// Records whether the replica lacks the credential key, and so refuses every call.
@@ -107,6 +112,9 @@ impl Readiness {
         ];
         if self.lacks_key.load(Ordering::Relaxed) {
             checks.push(check("credential-key", false, MissingKey.to_string()));
+        }
+        if self.is_log_stalled.load(Ordering::Relaxed) {
+            checks.push(check("disk", false, "the Raft log is not being synced".into()));
         }
         let Some(raft) = self.raft.get().map(|raft| raft.borrow().clone()) else {
             checks.push(check("consensus", false, "not started yet".into()));
@@ -228,6 +236,9 @@ mod tests {
         readiness.set_in_doubt(2);
         assert_eq!(failed(&readiness), ["reconciled"]);
         readiness.set_in_doubt(0);
+        readiness.set_log_stalled(true);
+        assert_eq!(failed(&readiness), ["disk"]);
+        readiness.set_log_stalled(false);
         sender.send_modify(|raft| {
             raft.fatal = None;
             raft.removed = Some("replica 3 was removed".into());

@@ -198,7 +198,7 @@ impl Reloader {
                     why,
                     "file cannot be reloaded: the previous version stays in use; correct the file"
                 );
-                metrics::counter!("mux_reload_failures_total").increment(1);
+                muxd_replica::telemetry::count_failed_reload();
                 self.refused.insert(what.to_owned());
                 false
             }

@@ -131,7 +131,7 @@ async fn start(
     let tls = ApiTls::read(&config.api.tls_cert, &config.api.tls_key).map_err(RunError::Config)?;
     let api_listener = bind("api.listen", config.api.listen).await?;
     let http_listener = bind("metrics.listen", config.metrics.listen).await?;
-    let webhooks = settings::webhooks(&config.webhooks).map_err(misconfigured)?;
+    let webhooks = settings::webhooks(&config.webhooks, &security).map_err(misconfigured)?;
     let lnurl_listener = LnurlServer::bind_if_configured(&config).await?;
 
     let (readiness, gauge) = (Arc::new(Readiness::default()), Arc::new(AlarmGauge::default()));

@@ -96,7 +96,7 @@ fn front_node(node: &FrontNode, scid: u64) -> FrontNodeConfig {
 }
 
 /// Returns the webhook settings for a configuration.
-pub(super) fn webhooks(config: &Webhooks) -> anyhow::Result<webhook::WebhookConfig> {
+pub(super) fn webhooks(config: &Webhooks, security: &Security) -> anyhow::Result<webhook::WebhookConfig> {
     let wrong = |path: &Path, error: String| anyhow!("webhooks.tls_ca: {}: {error}", path.display());
     let authorities = match &config.tls_ca {
         Some(path) => Some(read_pem(path).map_err(|error| wrong(path, error.to_string()))?),
@@ -107,7 +107,7 @@ pub(super) fn webhooks(config: &Webhooks) -> anyhow::Result<webhook::WebhookConf
             .map_err(|error| wrong(config.tls_ca.as_deref().unwrap_or_else(|| Path::new("")), error))?;
     let give_up_after = Duration::from_secs(config.give_up_after_secs);
     Ok(webhook::WebhookConfig {
-        sender: Arc::new(sender),
+        sender: Arc::new(sender.through(security.definition.webhook_proxy.clone())),
         rules: DeliveryPolicy { give_up_after, ..DeliveryPolicy::default() },
     })
 }

@@ -72,8 +72,8 @@ fn with_a_receipt_the_timestamps_advance_only_once_the_stored_copy_is_verified()
     for is_encrypted in [false, true] {
         let mut replica = SingleReplica::new();
         replica.restart();
-        // The first command sets the log time.
-        replica.local("settings --zone 1=a").is(0, "");
+        // The first command sets the log time. It is refused until the new replica has raised the feature level.
+        super::until("the zone is set", || replica.local("settings --zone 1=a").code == Some(0));
         let advanced = || {
             let page = replica.page("/metrics");
             ["last", "stored"]

@@ -165,6 +165,7 @@ impl SharedArchiveState {
         let mut header = read_header(&self.file);
         loop {
             let task = self.next(last_sync);
+            let _wait = crate::disk_waits::ARCHIVE_WRITES.begin();
             if header.as_ref().is_some_and(|own| read_header(&self.file).is_some_and(|found| found != *own)) {
                 self.latch.lose("the archive");
             }

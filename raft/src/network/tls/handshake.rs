@@ -13,7 +13,6 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, Error, RootCertSt
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use x509_parser::time::ASN1Time;
@@ -42,7 +41,7 @@ impl TlsMaterial {
         let connector = TlsConnector::from(Arc::new(self.client_config()?));
         let name = ServerName::try_from(self.paths.name_of(parties.peer_slot)).ok()?;
         let attempt = Box::pin(async move {
-            let socket = TcpStream::connect(address).await?;
+            let socket = mux_raft_io::connect::connect(address).await?;
             let mut stream = connector.connect(name, socket).await?;
             stream.read_u8().await
         });

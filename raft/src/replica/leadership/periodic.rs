@@ -1,6 +1,7 @@
 use super::{AppliedTime, unresponsive};
 use crate::clock::{ClockAgreement, ClockComparison};
 use crate::machine::{Command, State, level};
+use crate::members::MemberView;
 use crate::replica::core::{LocalReplica, ReplicaCore};
 use crate::replica::propose::Proposer;
 use crate::types::ReplicaId;
@@ -36,9 +37,11 @@ pub(crate) async fn lead(core: Arc<ReplicaCore>) {
     let notes = Box::pin(note_logs(&core));
     let heartbeats = Box::pin(send_heartbeats(&core.local));
     let silence = Box::pin(unresponsive::notice(&core.failover));
+    let stalls = Box::pin(yield_if_stalled(&core));
     tokio::select! {
         biased;
         () = heartbeats => {}
+        () = stalls => {}
         () = clocks => {}
         () = ticks => {}
         () = notes => {}
@@ -59,6 +62,25 @@ async fn send_heartbeats(local: &LocalReplica) {
         // Triggering a heartbeat fails only after Raft has stopped, which another task reports.
         if leads(local).is_some() && local.raft.trigger().heartbeat().await.is_err() {
             return std::future::pending().await;
+        }
+    }
+}
+
+/// Transfers leadership while the leader's log is stalled. A follower whose log is stalled too is not chosen, because it
+/// acknowledges nothing.
+async fn yield_if_stalled(core: &ReplicaCore) {
+    loop {
+        core.local.beat.next(STEP).await;
+        let is_healthy_follower = |view: &MemberView| view.voter && view.reachable && !view.leader;
+        if core.local.log.is_stalled()
+            && leads(&core.local).is_some()
+            && core.membership.member_views().iter().any(is_healthy_follower)
+        {
+            tracing::warn!("transferring leadership, because the disk does not sync the Raft log");
+            if let Err(error) = core.transfer.hand_over_here(None).await {
+                tracing::warn!(%error, "failed to transfer leadership");
+                tokio::time::sleep(TICK_EVERY).await;
+            }
         }
     }
 }

@@ -23,7 +23,8 @@ rows![
     forwards_in_every_slot_raise_channel_jammed,
     an_incomplete_payment_that_fills_the_share_raises_channels_under_pressure,
     a_channel_that_no_replica_saw_open_raises_channel_unverified,
-    offline_peers_raise_receivable_low,
+    offline_peers_raise_no_peers,
+    a_small_channel_raises_receivable_low,
     rules_that_cannot_be_saved_raise_firewall_degraded,
     a_rate_limit_below_the_traffic_raises_firewall_rejects,
 ];
@@ -120,15 +121,26 @@ fn a_channel_that_no_replica_saw_open_raises_channel_unverified() -> Case {
         })
 }
 
-fn offline_peers_raise_receivable_low() -> Case {
+async fn disconnect_peers(world: &TestCluster) {
+    world.cluster.lnds[ALICE].control().peer_disconnect(ChannelRef { chan_id: 0 }).await.unwrap();
+}
+
+fn offline_peers_raise_no_peers() -> Case {
+    Case::new("MuxNoPeers")
+        .cause(async |world| disconnect_peers(world).await)
+        .check(async |world| {
+            world.assert_status_has(&["down: No new payment can arrive, because every peer"]).await
+        })
+        .remedy(async |world| open(world, OpenChannelRequest::default()).await)
+}
+
+fn a_small_channel_raises_receivable_low() -> Case {
     Case::new("MuxReceivableLow")
         .cause(async |world| {
-            let all = ChannelRef { chan_id: 0 };
-            world.cluster.lnds[ALICE].control().peer_disconnect(all).await.unwrap();
+            disconnect_peers(world).await;
+            open(world, OpenChannelRequest { capacity_sat: 50_000, ..Default::default() }).await;
         })
-        .check(async |world| {
-            world.assert_status_has(&["is 0 sat now", "down: No new payment can arrive"]).await
-        })
+        .also(&["MuxNoPeers"])
         .remedy(async |world| open(world, OpenChannelRequest::default()).await)
 }
 

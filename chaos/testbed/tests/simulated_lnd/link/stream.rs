@@ -460,3 +460,18 @@ async fn a_node_that_is_removed_and_added_again_connects_only_after_its_old_link
     rig.lnd.add(htlc(2));
     until("settled", || rig.lnd.actions().contains(&(1, Settle))).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_tip_of_a_big_node_is_confirmed_without_get_info() {
+    let lnd = TestLnd::start().await;
+    (0..30).for_each(|_| lnd.run(LndCommand::OpenChannel(Default::default())));
+    let rig = link_up_to(&lnd).await;
+    let calls = |uri: &str| rig.lnd.node.admitted_calls(uri);
+    let wait_for_probe = async || {
+        let before = calls("/chainrpc.ChainKit/GetBlockHash");
+        until("the tip is checked", || calls("/chainrpc.ChainKit/GetBlockHash") > before).await;
+        calls("/lnrpc.Lightning/GetInfo")
+    };
+    assert_eq!(wait_for_probe().await, wait_for_probe().await);
+    assert_eq!(rig.phase(), LinkPhase::Up);
+}

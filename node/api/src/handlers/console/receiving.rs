@@ -39,6 +39,14 @@ fn judge(
     if !overview.quorum {
         return ("down", "This replica cannot receive payments, because it has no quorum.".to_owned());
     }
+    let has = |entry: &Entry| findings.iter().any(|finding| finding.is(entry));
+    let voters = overview.replicas.iter().filter(|replica| replica.voter);
+    if has(&disks::DISK_STALLED) && voters.clone().filter(|voter| voter.ready).count() * 2 <= voters.count() {
+        return down("too few replicas have a disk that responds");
+    }
+    if has(&liquidity::NO_PEERS) {
+        return down("every peer of every healthy front node is offline");
+    }
     if nodes.is_empty() {
         return down("there is no front node yet");
     }

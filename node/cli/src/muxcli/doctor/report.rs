@@ -84,6 +84,15 @@ impl Report {
         self.findings.iter().filter(|one| one.severity == wanted).count()
     }
 
+    /// Returns the headline's text if receiving or sending is down, unless a critical finding already names a cause.
+    fn outage(&self) -> Option<&str> {
+        let down = [&self.overview.receiving, &self.overview.sending]
+            .into_iter()
+            .flatten()
+            .find(|one| one.state == "down");
+        Some(down.filter(|_| self.count(Severity::Critical) == 0)?.text.as_str())
+    }
+
     pub(super) fn outcome(&self, is_strict: bool) -> Result<(), Failure> {
         let is_incomplete = self
             .findings
@@ -91,6 +100,8 @@ impl Report {
             .any(|one| one.severity == Severity::Unchecked && (is_strict || !one.alarm.strict_only));
         if self.is_unreachable {
             Err(Failure::Unavailable("no listed replica responded, so nothing else was checked".into()))
+        } else if let Some(outage) = self.outage() {
+            Err(Failure::Refused(shown::line(outage).to_string()))
         } else if self.count(Severity::Critical) > 0 {
             Err(Failure::Refused("the installation has a critical problem".into()))
         } else if is_strict && self.count(Severity::Warning) > 0 {
@@ -130,7 +141,7 @@ impl Report {
             })
         });
         json!({
-            "result": label(self.findings.first().map(|one| one.severity)),
+            "result": label(self.outage().map(|_| Severity::Critical).or_else(|| Some(self.findings.first()?.severity))),
             "checks": Value::from_iter(self.areas()),
             "findings": self.findings.iter().map(finding::to_json).collect::<Vec<_>>(),
             "receiving": headline::to_json(self.overview.receiving.as_ref()),
@@ -146,6 +157,14 @@ impl Report {
 mod tests {
     use super::*;
     use mux_proto::mux::v1::{Alarm, Headline};
+
+    #[test]
+    fn an_outage_without_a_critical_finding_fails_and_names_its_cause() {
+        let sending = Some(Headline { state: "down".into(), text: "The budget is used up.".into() });
+        let report = Report::of(&[], vec![Ok(GetOverviewResponse { sending, ..healthy() })]).unwrap();
+        assert!(report.outcome(false).unwrap_err().to_string().contains("budget is used up"));
+        assert_eq!(report.to_json()["result"], "critical");
+    }
 
     fn healthy() -> GetOverviewResponse {
         GetOverviewResponse { quorum: true, checked_at_ms: 1, ..Default::default() }

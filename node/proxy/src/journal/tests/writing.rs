@@ -110,6 +110,23 @@ async fn a_hung_disk_delays_one_settle_and_the_journal_recovers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_owner_repairs_the_gap_of_a_slow_sync_but_not_of_a_failed_one() {
+    for (has_failed, left) in [(false, vec![]), (true, vec![(Kind::WriteFailed, 13)])] {
+        let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+        disk.set_sync_delay(Duration::from_millis(700));
+        assert_eq!(proxy.settle(Some(record(10))).await, 500);
+        disk.set_failing(has_failed);
+        proxy.settle(Some(record(11))).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        disk.set_sync_delay(Duration::ZERO);
+        disk.set_failing(false);
+        proxy.recovered().await;
+        proxy.close_gaps(13).await;
+        assert_eq!(proxy.gaps().await, left);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_queue_of_a_hung_disk_is_bounded() {
     let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
     disk.0.lock().stall = Duration::from_secs(60);

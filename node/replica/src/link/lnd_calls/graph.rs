@@ -7,6 +7,7 @@ use crate::link::reach::{ChannelList, GraphFacts, PRIVATE_FACTOR, Reach};
 use mux_proto::lnrpc::{ChannelEdge, RoutingPolicy};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndClient, LndError, Refusal};
+use muxd_lightning::polling::idle_interval;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,6 +56,7 @@ async fn keep_querying(
     if lists.changed().await.is_err() {
         return;
     }
+    let mut retry = Duration::ZERO;
     loop {
         let (list, started) = (lists.borrow().clone(), Instant::now());
         let earlier = facts.borrow().clone();
@@ -65,10 +67,13 @@ async fn keep_querying(
         facts.send_replace(found);
         // Peers that reconnect often must not keep LND busy with graph queries.
         sleep(RETRY_INTERVAL.max(started.elapsed() * 10)).await;
-        if !may_change_soon {
-            let queried = active(&list);
-            let _ = timeout(REFRESH_INTERVAL, lists.wait_for(|list| active(list) != queried)).await;
-        }
+        let (queried, channels) = (active(&list), list.channels.len());
+        // On a big node, the retries slow down: its liquidity may stay unreachable for good.
+        let longer =
+            (retry * 2 + RETRY_INTERVAL).min(idle_interval(RETRY_INTERVAL, channels) - RETRY_INTERVAL);
+        retry = if may_change_soon { longer } else { Duration::ZERO };
+        let wait = if may_change_soon { retry } else { idle_interval(REFRESH_INTERVAL, channels) };
+        let _ = timeout(wait, lists.wait_for(|list| active(list) != queried)).await;
     }
 }
 

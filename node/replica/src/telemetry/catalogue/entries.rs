@@ -462,7 +462,7 @@ pub const CATALOGUE: &[Metric] = &[
     counter(
         "mux_reload_failures_total",
         &[],
-        "Failed reloads of certificates or macaroons; the previous ones stay in use",
+        "Failed reloads of certificates, macaroons or a proxy; the previous ones stay in use",
     ),
     gauge(
         "mux_reload_failing_files",
@@ -541,6 +541,22 @@ pub const CATALOGUE: &[Metric] = &[
             "Connections refused because the listener (api, http, lnurl or raft) reached its connection limit",
         ),
     ),
+    gauge(
+        "mux_connections_max",
+        &["listener"],
+        "Limit on the inbound connections of a listener that has had one",
+    ),
+    gauge(
+        "mux_config_invalid",
+        &[],
+        "1 if the process would not start with the configuration file that is on disk",
+    ),
+    gauge(
+        "mux_disk_stalled",
+        &["what"],
+        "1 if the disk has stopped responding for the Raft log, the archive or a snapshot",
+    ),
+    of(SECONDS, gauge("mux_raft_election_timeout_seconds", &[], "The configured raft.election_min_ms")),
     gauge("process_open_fds", &[], "Open file descriptors"),
     gauge("process_max_fds", &[], "Maximum number of open file descriptors"),
     with(

@@ -151,3 +151,51 @@ async fn a_receiver_that_restarts_gets_the_next_message_over_a_new_connection() 
         assert_eq!(sent.unwrap(), StatusCode::NO_CONTENT);
     }
 }
+
+/// A network in which names are public, and only the proxy can be reached.
+#[derive(Debug)]
+struct BehindProxy;
+
+#[async_trait::async_trait]
+impl WebhookNetwork for BehindProxy {
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        Ok(vec![(if host == "internal.example" { [10, 0, 0, 1] } else { [11, 0, 0, 1] }, port).into()])
+    }
+
+    async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
+        assert!(address.ip().is_loopback(), "the proxy was bypassed");
+        SystemNetwork.connect(address).await
+    }
+}
+
+#[tokio::test]
+async fn only_allowed_destinations_reach_the_egress_proxy_and_only_with_tls_by_name() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let ((address, mut got), listener) = (receiver().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let proxy = format!("http://me:p%40ss@{}", listener.local_addr().unwrap()).parse().unwrap();
+    let allowed = AllowedNetworks(vec!["11.0.0.0/8".parse().unwrap()]);
+    let sender = Sender::new(allowed, None, Arc::new(BehindProxy)).unwrap().through(Some(proxy));
+    let serve = tokio::spawn(async move {
+        let mut heads = Vec::new();
+        for status in ["403 Forbidden", "200 OK"] {
+            let ((mut client, _), mut head) = (listener.accept().await.unwrap(), String::new());
+            while !head.ends_with("\r\n\r\n") {
+                head.push(client.read_u8().await.unwrap().into());
+            }
+            heads.push(head);
+            client.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes()).await.unwrap();
+            let mut server = TcpStream::connect(address).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+        heads
+    });
+    let idle = ConnectionPool::default();
+    let error = async |url| post_to(&sender, url, &idle).await.unwrap_err().error;
+    assert!(error("https://internal.example/hook").await.contains("not a public address"));
+    assert!(error("https://shop.example/hook").await.contains("webhooks.proxy: it answered 403"));
+    assert_eq!(post_to(&sender, "http://shop.example/hook", &idle).await.unwrap(), StatusCode::OK);
+    assert!(got.recv().await.is_some());
+    let heads = serve.await.unwrap();
+    assert!(heads[0].starts_with("CONNECT shop.example:443 ") && heads[0].contains("Basic bWU6cEBzcw=="));
+    assert!(heads[1].starts_with("CONNECT 11.0.0.1:80 "), "{heads:?}");
+}

@@ -76,3 +76,22 @@ pub(super) fn a_backup_from_before_a_key_rotation_raises_definition_rejected() -
             world.cli(0, &["settings", "--webhooks-allow", "10.1.0.0/16"]).await;
         })
 }
+
+pub(super) fn typos_in_the_files_of_a_replica_and_a_proxy_raise_config_invalid() -> Case {
+    const TYPO: &str = "\n[tpyo]\nkey = 1\n";
+    fn edit(world: &TestCluster, change: fn(String) -> String) {
+        for file in
+            [world.cluster.replicas[2].dir.join("muxd.toml"), world.cluster.dir().join("proxy-alice.toml")]
+        {
+            std::fs::write(&file, change(std::fs::read_to_string(&file).unwrap())).unwrap();
+        }
+    }
+    Case::new("MuxConfigInvalid")
+        .options(|options| options.replicas = 3)
+        .cause(async |world| edit(world, |text| text + TYPO))
+        .check(async |world| {
+            wait_doctor(world, 0, "Replica 3 would not start again").await;
+            wait_doctor(world, 0, "because proxy.toml is invalid").await;
+        })
+        .remedy(async |world| edit(world, |text| text.replace(TYPO, "")))
+}

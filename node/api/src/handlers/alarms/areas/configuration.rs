@@ -39,6 +39,19 @@ entries! {
     .needs(&[Need::Reports])
     .alert(15 * MINUTE, &[Label::Setting], "{job}: {key} differs between the replicas; muxcli status names them");
 
+    // The wait covers an upgrade whose file has a key that the running version does not know.
+    CONFIG_INVALID = Entry::warning(
+        "MuxConfigInvalid",
+        &[Area::Configuration],
+        "Correct the file before the next restart. `muxd check-config` or `muxd proxy --check` names the error.",
+    )
+    .needs(&[Need::Reports])
+    .alert(10 * MINUTE, &[Label::Replica, Label::Node], "{job}: a replica or a proxy would not start with its configuration file");
+
+    TIMEOUTS_SHORT = Entry::warning("MuxTimeoutsShort", &[Area::Configuration], "Raise the timeouts in [raft] on every replica.")
+        .needs(&[Need::Reports])
+        .alert(30 * MINUTE, &[], "{job}: the Raft timeouts are too short for the network or the disks");
+
     DEFINITION_REJECTED = Entry::critical(
         "MuxDefinitionRejected",
         &[Area::Configuration],
@@ -53,6 +66,12 @@ pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, _| of_versions(context)),
     Check::Cluster(|_, facts| of_settings(facts.reports)),
     Check::Replica(|context, _| of_records(context)),
+    Check::Replica(|_, facts| Vec::from_iter(of_timeouts(facts))),
+    Check::Metric("mux_config_invalid", Condition::Above(0.0), |_, id| {
+        CONFIG_INVALID
+            .raise(format!("Replica {id} would not start again, because its configuration file is invalid."))
+            .about_replica(id)
+    }),
     Check::Cluster(|context, _| {
         let margin = context.read_cluster(|state| state.narrow_margin());
         let raise = |margin| {
@@ -63,6 +82,42 @@ pub(super) const CHECKS: &[Check] = &[
         Vec::from_iter(margin.map(raise))
     }),
 ];
+
+/// Compares the election timeout with the means of the last ten minutes. Only a leader measures round trips.
+fn of_timeouts(facts: &ReplicaFacts) -> Option<Finding> {
+    const SAMPLES_MIN: f64 = 30.0;
+    let slowest_ms = |histogram: &str| {
+        let (sum, count) = (format!("{histogram}_sum"), format!("{histogram}_count"));
+        let rise =
+            |name, label| Some(facts.now.get(name, label)? - facts.earlier.get(name, label).unwrap_or(0.0));
+        let mean = |(label, _)| {
+            Some(1_000.0 * rise(&sum, label)? / rise(&count, label).filter(|count| *count >= SAMPLES_MIN)?)
+        };
+        facts.now.series(&count).filter_map(mean).fold(0.0, f64::max)
+    };
+    let (trip_ms, sync_ms) =
+        (slowest_ms("mux_raft_peer_round_trip_seconds"), slowest_ms("mux_log_fsync_duration_seconds"));
+    let timeout_ms = 1_000.0 * facts.now.get("mux_raft_election_timeout_seconds", "")?;
+    if timeout_ms >= (4.0 * trip_ms).max(2.0 * sync_ms) {
+        return None;
+    }
+    let heartbeat = ((10.0 * trip_ms).max(5.0 * sync_ms) / 300.0).ceil().min(50.0) as u64 * 100;
+    let (least, most) = (3 * heartbeat, 6 * heartbeat);
+    let summary = format!(
+        "A short delay can cause an election, because the timeouts of replica {} are too short.",
+        facts.id
+    );
+    let remedy = format!(
+        "On every replica, set heartbeat_ms = {heartbeat}, election_min_ms = {least} and election_max_ms = {most} in [raft], and \
+         quorum_lost_after_ms to at least {} in [links].",
+        2 * most
+    );
+    let detail =
+        format!("round trip {trip_ms:.0} ms, sync {sync_ms:.0} ms, election_min_ms = {timeout_ms:.0}");
+    let mut finding = TIMEOUTS_SHORT.raise(summary).detail(&detail);
+    finding.alarm.remedy = remedy;
+    Some(finding)
+}
 
 fn of_zones(cluster: &GetOverviewResponse) -> Vec<Finding> {
     let voters: Vec<_> = cluster.replicas.iter().filter(|replica| replica.voter).collect();
@@ -135,6 +190,19 @@ mod tests {
         let settings = [("lnurl.domain", 1), ("webhooks.allow", allow)];
         let settings = settings.map(|(key, fingerprint)| SettingFingerprint { key: key.into(), fingerprint });
         RelayResponse { settings: settings.into(), log_fingerprint, ..RelayResponse::default() }
+    }
+
+    #[test]
+    fn timeouts_that_are_short_for_the_measured_round_trips_get_values_to_set() {
+        let remedy = |timeout_s: f64| {
+            let now = muxd_replica::telemetry::recent::MetricValues::parse(&format!(
+                "mux_raft_election_timeout_seconds {timeout_s}\nmux_raft_peer_round_trip_seconds_sum{{peer=\"2\"}} 6\n\
+                 mux_raft_peer_round_trip_seconds_count{{peer=\"2\"}} 60\n"
+            ));
+            of_timeouts(&ReplicaFacts { now, ..Default::default() }).map(|found| found.alarm.remedy)
+        };
+        assert!(remedy(0.3).unwrap().contains("heartbeat_ms = 400, election_min_ms = 1200"));
+        assert_eq!(remedy(1.2), None);
     }
 
     #[test]

@@ -17,6 +17,10 @@ entries! {
     .needs(&[Need::Reports])
     .alert_of_each_replica(0, "{job}: the files of {instance} were deleted or replaced; do not restart it yet");
 
+    DISK_STALLED = Entry::critical("MuxDiskStalled", &[Area::Disks], "Repair or replace its disk. Do not stop another replica meanwhile.")
+        .needs(&[Need::Reports])
+        .alert_of_each_replica(30, "{job}: the disk of {instance} does not respond ({what})");
+
     // While only some applications are refused, the finding is a warning.
     DISK_RESERVE = Entry::critical(
         "MuxDiskReserve",
@@ -53,6 +57,19 @@ pub(super) const CHECKS: &[Check] = &[
         );
         let remedy = "Raise the limit with LimitNOFILE in the systemd unit or in the container runtime, and restart the replica.";
         ROOM_ENDS.raise(summary).about_replica(id).about(Label::What, "file descriptors").remedy(remedy)
+    }),
+    Check::Metric("mux_connections", Condition::ShareOf("mux_connections_max", 0.8), |listener, id| {
+        let summary = format!(
+            "Replica {id} may refuse clients, because less than 20% of its {listener} connections are left."
+        );
+        let remedy =
+            "Restart the client that leaks connections or subscriptions: `ss -tn` shows its address.";
+        ROOM_ENDS.raise(summary).about_replica(id).about(Label::What, "connections").remedy(remedy)
+    }),
+    Check::Metric("mux_disk_stalled", Condition::Above(0.0), |what, id| {
+        let summary =
+            format!("The cluster cannot rely on replica {id}, because its disk does not respond ({what}).");
+        DISK_STALLED.raise(summary).about_replica(id).about(Label::What, what)
     }),
     Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_cluster))),
 ];

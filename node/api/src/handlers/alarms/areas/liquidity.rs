@@ -2,6 +2,7 @@
 
 use super::*;
 use muxd_lightning::invoice::Receivable;
+use muxd_replica::link::{Links, NO_CHANNEL, PEERS_OFFLINE};
 use std::cmp::Reverse;
 
 /// The value of the label `when` for a payment that would fail at present.
@@ -25,6 +26,14 @@ entries! {
         and on (job, namespace) sum by (job, namespace) (max by (job, namespace, node) (mux_front_node_healthy)) > 1"#,
     );
 
+    NO_PEERS = Entry::critical(
+        "MuxNoPeers",
+        &[Area::Liquidity],
+        "Check the front nodes' network and their Lightning port, and `lncli listpeers`.",
+    )
+    .needs(&[Need::Quorum])
+    .alert(2 * MINUTE, &[], "{job}: no payment can arrive, because every peer of every front node is offline");
+
     LIQUIDITY_UNCHECKED = Entry::unchecked(
         "MuxLiquidityUnchecked",
         &[Area::Liquidity],
@@ -35,11 +44,26 @@ entries! {
 
 pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, facts| {
+        if has_lost_all_peers(context, facts.overview) {
+            let summary =
+                "No payment can arrive or leave, because every peer of every healthy front node is offline.";
+            return vec![NO_PEERS.raise(summary.into())];
+        }
         let min_sat = context.monitoring.get().copied().unwrap_or_default().min_receivable_sat;
         Vec::from_iter(of_liquidity(facts.overview, context.config.invoices.hints, min_sat))
     }),
     Check::Cluster(|_, facts| unchecked(facts.overview)),
 ];
+
+fn has_lost_all_peers(context: &Context, cluster: &GetOverviewResponse) -> bool {
+    let views = context.running_links.get().map(Links::views).unwrap_or_default();
+    let reach_of = |key: &[u8]| views.iter().find(|view| view.node.0 == key)?.reach.as_ref();
+    let healthy = cluster.front_nodes.iter().filter(|node| cluster.quorum && node.healthy);
+    let obstacles: Option<Vec<_>> = healthy.map(|node| reach_of(&node.pub_key)?.obstacle).collect();
+    obstacles.is_some_and(|all| {
+        all.contains(&PEERS_OFFLINE) && all.iter().all(|one| [PEERS_OFFLINE, NO_CHANNEL].contains(one))
+    })
+}
 
 /// Checks what an invoice with this many route hints can receive, if the liquidity of every healthy node is known.
 fn of_liquidity(cluster: &GetOverviewResponse, hints: usize, min_sat: u64) -> Option<Finding> {

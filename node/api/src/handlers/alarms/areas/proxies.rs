@@ -156,6 +156,12 @@ fn of_report(alias: &str, fence: &FenceView) -> Vec<Finding> {
                 );
                 found.push(PROXY_NO_STANDBY.raise(summary));
             }
+            if !status.config_error.is_empty() {
+                let summary = format!(
+                    "A restart of the proxy at {alias} would stop its HTLCs, because proxy.toml is invalid."
+                );
+                found.push(super::configuration::CONFIG_INVALID.raise(summary).detail(&status.config_error));
+            }
             for name in &status.absent_interceptors {
                 let summary = format!(
                     "Forwards are waiting at {alias}, because the interceptor {name} is disconnected."
