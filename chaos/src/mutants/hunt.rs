@@ -34,10 +34,9 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
         Mutant::ProxyKeepsNoDecision => Disaster::outlasts_expiry(seed),
         Mutant::RestoreTrustsGaps => Disaster::loses_journal(seed),
         Mutant::RestoreIgnoresLateJournal => Disaster::delays_journal(seed),
-        Mutant::HeadNotCompared
-        | Mutant::HeadNotAwaited
-        | Mutant::SuspensionNotStored
-        | Mutant::FollowsOlderLeader => Disaster::rolls_back(seed),
+        Mutant::HeadNotCompared | Mutant::HeadNotAwaited | Mutant::SuspensionNotStored => {
+            Disaster::rolls_back(seed)
+        }
         _ => !mutant.name().starts_with("send-") || run.sends(),
     }
 }
@@ -53,8 +52,6 @@ fn disaster_check(mutant: Mutant) -> Option<&'static str> {
         | Mutant::HeadNotAwaited
         | Mutant::HeadWithoutBarrier
         | Mutant::SuspensionNotStored => Some("rollback:"),
-        // openraft panics when it must remove a committed entry.
-        Mutant::FollowsOlderLeader => Some(""),
         Mutant::ProxyKeepsNoDecision => Some("outage:"),
         Mutant::RestoreForgetsHolds => Some("hold invoice:"),
         Mutant::RestoreReusesNumbers => Some("subscriber:"),

@@ -14,6 +14,8 @@ pub mod config;
 pub mod credentials;
 #[doc(hidden)]
 pub mod definition;
+#[doc(hidden)]
+pub mod egress_proxy;
 pub mod fault;
 pub mod founding_order;
 pub mod grpc_timeout;

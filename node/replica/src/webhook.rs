@@ -14,8 +14,7 @@
 mod allowed;
 mod deliveries;
 mod dispatcher;
-#[doc(hidden)]
-pub mod egress;
+mod egress;
 mod failures;
 mod feed;
 mod key;

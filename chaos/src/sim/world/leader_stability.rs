@@ -42,7 +42,8 @@ impl LeaderStability {
             self.record_disturbance(env.now);
         }
         let (Some((leader, term)), Some((now_leads, new_term))) = (before, leading) else {
-            self.leader = leading.or(before);
+            // A leader that has restarted must be elected again, which long timeouts can delay beyond `CALM`.
+            self.leader = leading.or_else(|| before.filter(|(leader, _)| majority.contains(leader)));
             return;
         };
         if new_term > term && env.now.since(self.calm_since) > CALM {

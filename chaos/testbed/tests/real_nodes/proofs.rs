@@ -65,11 +65,13 @@ async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
     network.payers[0].restart().await;
     network.payers[0].force_close().await;
     network.mine(1).await;
-    // LND publishes its claim at the first block after it learns the preimage. Pause the replicas, so that LND learns
-    // it only after the last of these blocks.
+    // LND publishes its claim at the first block after it learns the preimage. Stop the replicas and the proxy, so
+    // that LND learns it only after the last of these blocks.
     network.cluster.replicas.iter_mut().for_each(|replica| replica.process.pause().unwrap());
+    network.proxies[0].kill_all().await.unwrap();
     network.fronts[0].restart().await;
     network.mine(6).await;
+    network.proxies[0].restart().await.unwrap();
     network.cluster.replicas.iter_mut().for_each(|replica| replica.process.resume().unwrap());
 
     network.step("the front node learns the preimage, and is down until the payer has its refund");

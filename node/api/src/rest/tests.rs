@@ -167,6 +167,7 @@ async fn a_subscription_returns_its_headers_before_the_first_event() {
     let answer = rest().answer(get("/v1/invoices/subscribe?add_index=10")).await;
     assert_eq!(answer.status(), StatusCode::OK);
     assert_eq!(answer.headers()["content-type"], "application/json");
+    assert_eq!(answer.headers()["x-accel-buffering"], "no");
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ pub struct DefinitionSources {
     /// Whether `webhooks.allow` is set, even to an empty list.
     pub has_webhook_networks: bool,
     /// `webhooks.proxy`.
-    pub webhook_proxy: Option<crate::webhook::egress::EgressProxy>,
+    pub webhook_proxy: Option<crate::egress_proxy::EgressProxy>,
 }
 
 impl DefinitionSources {

@@ -4,7 +4,7 @@ use super::join_files::JoinBlock;
 use super::monitoring;
 use super::sections::{Config, FrontNode, Lnurl, Telemetry};
 use super::security::Security;
-use crate::webhook::egress::EgressProxy;
+use crate::egress_proxy::EgressProxy;
 use figment::value::{Dict, Value};
 use muxd_common::config::{ConfigReader, Problem};
 use serde::Deserialize;

@@ -5,10 +5,10 @@
 
 use super::allowed::AllowedNetworks;
 use super::deliveries::Failure;
-use super::egress::EgressProxy;
 use super::key::SigningKey;
 use super::message::Message;
 use super::target::Target;
+use crate::egress_proxy::EgressProxy;
 use crate::ip_network::Network;
 use crate::joined::reference::digest;
 use anyhow::anyhow;

@@ -161,7 +161,8 @@ fn judge(id: ReplicaId, end: LogPosition, statuses: &PeerStatuses) -> io::Result
             return Err(io::Error::other(format!(
                 "the Raft log ends with entry {} of term {}, but replica {other} knows that replica {id} had acknowledged \
                  entry {} of term {}: the data directory is an older copy, or its disk lost what was written; replica \
-                 {id} must not run with this data: remove the replica, and join under a new id with an empty data directory",
+                 {id} must not run with this data: remove the replica, and join under a new id with an empty data directory; \
+                 if a majority of the volumes was put back, restore from a backup of replica {other} instead",
                 end.index, end.term, known.index, known.term
             )));
         }

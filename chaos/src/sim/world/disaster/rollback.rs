@@ -83,10 +83,12 @@ impl Disaster {
         Ok(())
     }
 
+    fn serves(&self) -> bool {
+        self.leader().is_some_and(|leader| leader.status.borrow().quorum)
+    }
+
     fn await_service(&mut self) -> Result<(), String> {
-        self.wait_for("the newest replicas to serve", |run| {
-            run.leader().is_some_and(|leader| leader.status.borrow().quorum)
-        })?;
+        self.wait_for("the newest replicas to serve", Self::serves)?;
         self.coverage.met(Condition::RollbackHarmless);
         Ok(())
     }
@@ -97,7 +99,16 @@ impl Disaster {
             let mut running = run.hosts[..run.members].iter().filter(|host| host.is_up());
             running.all(|host| host.replica().is_some_and(|one| suspension_of(one).record.mark.is_some()))
         };
-        self.wait_for("rollback: the suspension", are_marked)?;
+        // If the newest replica meets the old ones before they elect a leader, they stop or catch up.
+        let has_no_quorum = |run: &Self| {
+            2 * run.hosts[..run.members].iter().filter(|host| host.is_up()).count() <= run.members
+        };
+        self.wait_for("rollback: the suspension", |run| {
+            are_marked(run) || has_no_quorum(run) || run.serves()
+        })?;
+        if !are_marked(self) {
+            return self.take_backup();
+        }
         self.run_for(SETTLE)?;
         self.end_proxies();
         for at in 0..self.members {

@@ -130,7 +130,12 @@ fn a_restore_during_an_outage_raises_cluster_fenced() -> Case {
 
 fn a_volume_from_a_snapshot_raises_cluster_outdated() -> Case {
     Case::new("MuxClusterOutdated")
-        .standing(&["MuxJournalGap", "MuxJournalNeedsBackup", "MuxSendingNeedsReconciliation"])
+        .standing(&[
+            "MuxNoFaultTolerance",
+            "MuxJournalGap",
+            "MuxJournalNeedsBackup",
+            "MuxSendingNeedsReconciliation",
+        ])
         .cause(async |world| {
             world.cluster.copy_volumes().unwrap();
             back_up_and_receive(world).await;

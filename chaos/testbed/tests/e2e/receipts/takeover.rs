@@ -340,7 +340,6 @@ mod slow {
             TestCluster::start(|options| (options.replicas, options.lnd_proxies) = (1, true)).await;
         for (dir, alarm) in [("journal", "MuxJournalGap"), ("journal/raft-log", "MuxJournalNeedsBackup")] {
             world.covering_backup().await;
-            world.collect(&world.stateless().await).await;
             world.wait_status(alarm, false).await;
             let files =
                 std::fs::read_dir(world.cluster.dir().join("proxy-alice-firewall").join(dir)).unwrap();
@@ -349,6 +348,7 @@ mod slow {
             let newest = files.map(|file| file.unwrap().path()).filter(is_segment).max().unwrap();
             let length = || std::fs::metadata(&newest).unwrap().len();
             let before = length();
+            world.collect(&world.stateless().await).await;
             wait_until("the payment is written", || async { (length() > before).then_some(()) }).await;
             std::fs::remove_file(newest).unwrap();
             world.wait_status(alarm, true).await;

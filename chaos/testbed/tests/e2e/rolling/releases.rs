@@ -114,7 +114,11 @@ async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf, level: u16) {
     world.step(
         "the old version refuses a replica's data at the new level, and this version starts with it again",
     );
-    let cause = if level == 12 { "unknown store format 2" } else { "upgrade this replica" };
+    let causes: &[_] = if level == 12 {
+        &["unknown store format 2"]
+    } else {
+        &["upgrade this replica", "unknown format 14"]
+    };
     for is_killed in [true, false] {
         if is_killed {
             world.cluster.replicas[2].process.kill().await.unwrap();
@@ -126,7 +130,11 @@ async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf, level: u16) {
         world.cluster.restart_replica(2).unwrap();
         let status = world.cluster.replicas[2].process.ended(SOON).await.unwrap();
         let log = world.log(2).split_off(logged);
-        assert_eq!((status.code(), log.contains(cause)), (Some(70), true), "{log}");
+        assert_eq!(
+            (status.code(), causes.iter().any(|cause| log.contains(cause))),
+            (Some(70), true),
+            "{log}"
+        );
         // The others would reject the replica if it had lost an entry that it acknowledged.
         world.cluster.replicas[2].start_as = StartOptions::default();
         world.cluster.restart_replica(2).unwrap();

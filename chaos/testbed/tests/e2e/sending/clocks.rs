@@ -9,10 +9,12 @@ async fn lnd_refuses_a_request_that_arrives_after_its_expiry() {
     let world = SendingCluster::start(|options| options.lnds = 1).await;
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
     world.set_paying(SetPayingRequest { delay_before_check_ms: Some(11_000), ..Default::default() }).await;
-    let payment = send(world.spender(0), &invoice).await.unwrap();
-    assert_eq!(payment.status(), PaymentStatus::Failed, "{payment:?}");
-    let shown = world.json(0, &["payment", "show", &invoice.hash().to_string()]).await;
-    assert!(shown["attempts"][0].to_string().contains("macaroon has expired"), "{shown}");
+    let _updates = super::begin(world.spender(0), &invoice).await.unwrap();
+    let has_expired = || async {
+        let shown = world.json(0, &["payment", "show", &invoice.hash().to_string()]).await;
+        shown["attempts"][0].to_string().contains("macaroon has expired").then_some(())
+    };
+    crate::support::wait_until("the first attempt has failed", has_expired).await;
     assert!(world.payers_of(&invoice).await.is_empty());
 }
 

@@ -475,3 +475,17 @@ async fn the_tip_of_a_big_node_is_confirmed_without_get_info() {
     assert_eq!(wait_for_probe().await, wait_for_probe().await);
     assert_eq!(rig.phase(), LinkPhase::Up);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_channels_activity_follows_its_peer_while_list_channels_hangs() {
+    let rig = link_up().await;
+    let active = || rig.links.status()[0].channels.map_or(0, |sums| sums.active);
+    until("the channels are listed", || active() > 0).await;
+    let is_subscribed = || rig.lnd.node.admitted_calls("/lnrpc.Lightning/SubscribeChannelEvents") > 0;
+    until("the link hears of changes", is_subscribed).await;
+    rig.lnd.set_flags(|flags| flags.lists_wait = Some(true));
+    rig.lnd.run(LndCommand::PeerDisconnect(Default::default()));
+    until("no channel is active", || active() == 0).await;
+    rig.lnd.run(LndCommand::PeerReconnect(Default::default()));
+    until("a channel is active again", || active() > 0).await;
+}

@@ -112,6 +112,7 @@ pub(super) fn a_leader_whose_syncs_hang_raises_disk_stalled() -> Case {
 
 pub(super) fn slow_syncs_raise_timeouts_short() -> Case {
     Case::new("MuxTimeoutsShort")
+        .options(|options| options.settings.retain(|(key, _)| !key.starts_with("raft.election")))
         .cause(async |world| {
             let switch = restart_with_hook(world, 0, "if (SLOW) usleep(400000);").await;
             fs::write(switch, "").unwrap();
