@@ -309,7 +309,11 @@ async fn figures_of_payouts_through_a_node_with_a_million_old_payments(backend: 
         SELECT 1000, datetime('now', '-2 years', n || ' seconds'), randomblob(32), 1 FROM numbers";
     assert_eq!(rusqlite::Connection::open(file).unwrap().execute(history, []).unwrap(), 1_000_000);
     setup.network.fronts[0].restart().await;
-    setup.network.wait_channels().await;
+    let front = &setup.network.fronts[0];
+    super::wait_until("the channel is usable", || async {
+        (front.usable_channels().await > 0).then_some(())
+    })
+    .await;
     let old = Box::pin(mean_payout(&mut setup)).await;
     println!("a payout takes {new:.1?} through a new node, and {old:.1?} through an old one");
     assert!(old < new.mul_f64(1.2));
