@@ -93,6 +93,11 @@ pub trait Consensus: Send + Sync + 'static {
         watch::channel(BTreeSet::new()).1
     }
 
+    /// Returns the feature level at which a member holds the cluster, if it supports a higher one.
+    fn level_hold_of(&self, _member: ReplicaId) -> Option<u16> {
+        None
+    }
+
     /// Records whether this replica can reach a front node and could take over its interceptor stream. The other
     /// replicas learn of the change within seconds.
     fn reaches(&self, _node: NodePubkey, _reached: bool) {}

@@ -135,25 +135,28 @@ impl Replica {
         config: ReplicaConfig,
         wiring: ReplicaDependencies,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        Self::launch(config, wiring, false)
+        Self::launch(config, wiring, false, None)
     }
 
     /// Starts a replica like [`Replica::start_with`], which serves only once its links or another replica confirm its state.
+    /// The cluster's feature level does not rise above `level_hold`.
     #[doc(hidden)]
     pub fn start_awaiting_proxies(
         config: ReplicaConfig,
         wiring: ReplicaDependencies,
+        level_hold: Option<u16>,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        Self::launch(config, wiring, true)
+        Self::launch(config, wiring, true, level_hold)
     }
 
     fn launch(
         config: ReplicaConfig,
         wiring: ReplicaDependencies,
         awaits_proxies: bool,
+        level_hold: Option<u16>,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
         Box::pin(async move {
-            let started = Box::pin(startup::start(config, wiring, awaits_proxies)).await?;
+            let started = Box::pin(startup::start(config, wiring, awaits_proxies, level_hold)).await?;
             let (core, tls, routes) =
                 (Arc::clone(&started.core), started.tls.clone(), started.routes.clone());
             let stop = CancellationToken::new();
@@ -401,6 +404,10 @@ impl Consensus for Replica {
 
     fn gone(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
         self.core.detector.gone()
+    }
+
+    fn level_hold_of(&self, member: ReplicaId) -> Option<u16> {
+        self.core.local.known_peers.hold_of(member)
     }
 
     fn reaches(&self, node: NodePubkey, reached: bool) {

@@ -143,7 +143,8 @@ impl SingleReplicaFixture {
                 });
             restored.unwrap();
         }
-        let replica = Replica::start_awaiting_proxies(replica_config(&config, &keys), wiring).await.unwrap();
+        let replica =
+            Replica::start_awaiting_proxies(replica_config(&config, &keys), wiring, None).await.unwrap();
         let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
         let (lnd, clock_of_node) = (Arc::new(wires.clone()), Arc::new(clock));
         let wiring = NodeWiring {

@@ -85,6 +85,9 @@ enum Command {
     /// `muxcli payment reconcile`, and keep it away from applications.
     BakeBudgetAdmin(budget_admin::BudgetAdminArgs),
     /// Run a replica.
+    ///
+    /// With MUXD_FEATURE_LEVEL_HOLD=N in its environment, the feature level does not rise above N, so that an upgrade can be
+    /// rolled back.
     Run(ConfigArgs),
     /// Validate a configuration and report all errors, without starting the replica.
     #[command(alias = "check")]
@@ -357,7 +360,9 @@ fn fatal_error(why: &str) -> ExitCode {
 }
 
 fn check(args: &ConfigArgs, before_deployment: bool) -> anyhow::Result<()> {
+    muxd_server::server::level_hold().map_err(anyhow::Error::msg)?;
     let mut examined = Config::examine(&args.config, &args.overrides)?;
+    kubernetes::check_recorded_level(&mut examined.problems)?;
     examined.examine_machine(false);
     if before_deployment {
         let missing = examined.problems.extract_if(.., |problem| problem.is_missing);

@@ -11,6 +11,7 @@
 
 mod disguise;
 mod http;
+mod level_hold;
 mod lnurl_server;
 mod node;
 mod open_files;
@@ -22,6 +23,7 @@ mod settings;
 
 pub use disguise::TestOverrides;
 pub use http::router;
+pub use level_hold::level_hold;
 pub use muxd_api::server::{ApiRoutes, ApiServer};
 pub use muxd_common::http::HttpServer;
 pub use muxd_common::tls::ApiTls;

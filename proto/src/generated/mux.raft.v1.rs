@@ -549,6 +549,9 @@ pub struct StandingResponse {
     /// Absent before version 0.10.0.
     #[prost(message, optional, tag = "32")]
     pub history: ::core::option::Option<History>,
+    /// The highest feature level that the responder supports, if an operator holds `feature_level_max` below it. Otherwise 0.
+    #[prost(uint32, tag = "33")]
+    pub feature_level_supported: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoterSet {

@@ -25,6 +25,9 @@ pub struct Member {
     /// The highest feature level that the member supports. 0 if it has not reported one.
     #[prost(uint32, tag = "7")]
     pub feature_level_max: u32,
+    /// The level at which an operator holds the cluster through this member. 0 without a hold.
+    #[prost(uint32, tag = "8")]
+    pub feature_level_hold: u32,
 }
 /// The cluster settings. In an update, absent fields are left unchanged. In a response, all fields are present.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -776,6 +779,9 @@ pub struct FrontNodeInfo {
     /// Names the active offers whose requests arrive through the node. Empty if there are none.
     #[prost(string, tag = "17")]
     pub offer_warning: ::prost::alloc::string::String,
+    /// Whether the node is disabled because no replica defines it any longer.
+    #[prost(bool, tag = "18")]
+    pub left_configuration: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListFrontNodesRequest {}

@@ -34,6 +34,8 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct KnownPeers {
     own: (ReplicaId, SoftwareVersion),
+    /// The level above which an operator does not let the cluster rise yet. It is below the highest supported one.
+    own_hold: Option<u16>,
     /// The front nodes that this replica can reach.
     own_reached: Mutex<BTreeSet<NodePubkey>>,
     reported: Mutex<BTreeMap<ReplicaId, PeerInfo>>,
@@ -47,6 +49,7 @@ pub(crate) struct KnownPeers {
 #[derive(Debug)]
 struct PeerInfo {
     program: SoftwareVersion,
+    hold: Option<u16>,
     /// The front nodes that the member can reach. `None` if its version is too old to report them.
     reached: Option<BTreeSet<NodePubkey>>,
 }
@@ -56,15 +59,17 @@ impl PeerInfo {
         let nodes = |reached: &pb::FrontNodesReached| {
             reached.nodes.iter().filter_map(|node| NodePubkey::try_from(node.as_ref()).ok()).collect()
         };
-        Self { program: program(status), reached: status.front_nodes_reached.as_ref().map(nodes) }
+        let hold = (status.feature_level_supported > 0).then(|| level_allowed_by(status));
+        Self { program: program(status), hold, reached: status.front_nodes_reached.as_ref().map(nodes) }
     }
 }
 
 impl KnownPeers {
-    pub(super) fn new(id: ReplicaId, feature_level_max: u16) -> Self {
+    pub(super) fn new(id: ReplicaId, feature_level_max: u16, hold: Option<u16>) -> Self {
         let program = SoftwareVersion { version: env!("CARGO_PKG_VERSION").into(), feature_level_max };
         Self {
             own: (id, program),
+            own_hold: hold.filter(|hold| *hold < feature_level_max),
             own_reached: Mutex::default(),
             reported: Mutex::default(),
             refusals: Mutex::default(),
@@ -81,8 +86,13 @@ impl KnownPeers {
         self.has_bootstrapped.load(Ordering::Relaxed) && self.program_of(id).is_none()
     }
 
+    /// Returns the highest feature level to which this replica lets the cluster rise.
     pub(super) fn feature_level_max(&self) -> u16 {
-        self.own.1.feature_level_max
+        self.own_hold.unwrap_or(self.own.1.feature_level_max)
+    }
+
+    pub(super) fn hold_of(&self, id: ReplicaId) -> Option<u16> {
+        if id == self.own.0 { self.own_hold } else { self.reported.lock().get(&id)?.hold }
     }
 
     pub(super) fn program_of(&self, id: ReplicaId) -> Option<SoftwareVersion> {
@@ -143,10 +153,18 @@ impl KnownPeers {
     }
 }
 
-/// Extracts the software version from a status. A replica that reports no feature level predates feature levels.
+/// Returns the highest feature level to which a replica lets the cluster rise. One that reports none predates feature levels.
+pub(super) fn level_allowed_by(status: &PeerStatus) -> u16 {
+    u16::try_from(status.feature_level_max).unwrap_or(u16::MAX).max(level::FIRST)
+}
+
+/// Extracts the software version from a status.
 pub(super) fn program(status: &PeerStatus) -> SoftwareVersion {
-    let known = u16::try_from(status.feature_level_max).unwrap_or(u16::MAX);
-    SoftwareVersion { version: status.version.clone(), feature_level_max: known.max(level::FIRST) }
+    let supported = u16::try_from(status.feature_level_supported).unwrap_or(u16::MAX);
+    SoftwareVersion {
+        version: status.version.clone(),
+        feature_level_max: supported.max(level_allowed_by(status)),
+    }
 }
 
 /// Returns the leaders that the statuses report, with their addresses.
@@ -264,13 +282,14 @@ impl ReplicaCore {
         let retired = !member && self.membership.retired().contains(&source);
         let reached =
             self.local.known_peers.own_reached.lock().iter().map(|node| node.0.to_vec().into()).collect();
-        let headroom = self.disk.headroom();
+        let (headroom, known) = (self.disk.headroom(), &self.local.known_peers);
         Ok(PeerStatus {
             initialized,
             leads,
             knows_your_log: matched.is_some(),
             last_log_index: last_log_index.unwrap_or(0),
-            feature_level_max: u32::from(self.local.known_peers.feature_level_max()),
+            feature_level_max: u32::from(known.feature_level_max()),
+            feature_level_supported: known.own_hold.map_or(0, |_| known.own.1.feature_level_max.into()),
             version: env!("CARGO_PKG_VERSION").into(),
             store: self.local.peers.stores().own().0.to_vec().into(),
             confirmed: confirmed.map(|at| pb::LogId { term: at.term, index: at.index }),
@@ -304,7 +323,7 @@ mod tests {
 
     #[test]
     fn an_older_peer_that_omits_its_reachable_front_nodes_does_not_count_as_reaching_none() {
-        let known = KnownPeers::new(1, level::FIRST);
+        let known = KnownPeers::new(1, level::FIRST, None);
         let node = NodePubkey([7; 33]);
         known.reaches(node, true);
         known.note(2, PeerInfo::by(&PeerStatus::default()));

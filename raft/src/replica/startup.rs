@@ -73,6 +73,7 @@ pub(super) async fn start(
     config: ReplicaConfig,
     mut wiring: ReplicaDependencies,
     awaits_proxies: bool,
+    level_hold: Option<u16>,
 ) -> Result<StartedReplica, StartError> {
     check(&config)?;
     let (latch, blocking) = (FatalErrorLatch::new(), wiring.blocking.clone());
@@ -127,7 +128,7 @@ pub(super) async fn start(
         participation,
         latch,
         time: LogTimeKeeper::new(Arc::new(clock)),
-        known_peers: KnownPeers::new(id, wiring.feature_level_max),
+        known_peers: KnownPeers::new(id, wiring.feature_level_max, level_hold),
         status: watch::Sender::new(RaftStatus { id, ..RaftStatus::default() }),
         removed: OnceLock::new(),
         suspension: Default::default(),

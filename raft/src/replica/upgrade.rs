@@ -9,7 +9,7 @@ use super::peer_status::{ANSWER_MAX, ANSWER_TIMEOUT, peer_status_within, program
 use super::propose::{ProposalOutcome, Proposer};
 use crate::consensus::ProposeError;
 use crate::machine::Command;
-use crate::machine::level::{self, version_of};
+use crate::machine::level::{self, HOLD_VARIABLE, version_of};
 use crate::mutant::{Mutant, planted};
 use crate::types::ReplicaId;
 use poll::{FRESH, VersionReports, poll_members};
@@ -81,7 +81,7 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
             && core.local.known_peers.is_absent_since_bootstrap(*id)
     };
     let all = core.local.other_members().iter().all(|(id, _)| answers.contains_key(id) || is_exempt(id));
-    let others = answers.values().map(|(program, _)| program.feature_level_max);
+    let others = answers.values().map(|(allowed, _)| *allowed);
     let known = others.fold(core.local.known_peers.feature_level_max(), u16::min);
     let early = planted(Mutant::LevelTooEarly);
     let (all, known) = if early { (true, core.local.known_peers.feature_level_max()) } else { (all, known) };
@@ -166,6 +166,9 @@ pub(super) fn held_back_by(local: &LocalReplica, level: u16) -> String {
             Some(program) if program.feature_level_max <= level => {
                 let known = program.feature_level_max;
                 old.push(format!("replica {id} runs {program}, which supports up to level {known}"));
+            }
+            Some(_) if local.known_peers.hold_of(id).is_some_and(|hold| hold <= level) => {
+                old.push(format!("replica {id} holds the level, because it runs with {HOLD_VARIABLE}"));
             }
             Some(_) => {}
         }

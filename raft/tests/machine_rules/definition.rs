@@ -190,3 +190,25 @@ fn the_digest_of_the_records_is_fixed_and_ignores_fields_that_are_not_set() {
         "3ce4ee310f6ff55174c5dad450a511b8da926abb2ddfa2452c258ba7bd3daa0e"
     );
 }
+
+#[test]
+fn a_node_that_left_the_configuration_is_disabled_until_it_returns_and_a_late_command_changes_nothing() {
+    let mut world = raised(1);
+    let set_left =
+        |number, has_left| Command::from(DefinitionCommand::SetLeft { node: node(number), has_left });
+    assert_eq!(set_left(1, true).level(), 14);
+    for (has_left, mode) in [(true, FrontNodeMode::Disabled), (false, FrontNodeMode::Active)] {
+        assert_eq!(world.run(set_left(1, has_left)), Reply::Done);
+        assert_eq!(world.state.front_node_mode(&node(1)), mode);
+    }
+    world.run(Command::SetFrontNodeDisabled { node: node(1), disabled: true });
+    world.run(set_left(1, false));
+    assert_eq!(world.state.front_node_mode(&node(1)), FrontNodeMode::Disabled);
+
+    world.run(add("joined:10009"));
+    world.run(set_left(9, true));
+    assert_eq!(world.state.front_node_mode(&node(9)), FrontNodeMode::Active);
+    world.run(set_left(1, true));
+    world.run(Command::RemoveFrontNode { node: node(1), force: false });
+    assert!(world.state.definition().left_nodes.is_empty());
+}

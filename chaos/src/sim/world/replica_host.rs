@@ -499,7 +499,7 @@ impl ReplicaProcess {
             feature_level_max: self.feature_level_max,
             ..ReplicaDependencies::default()
         };
-        let replica = Replica::start_awaiting_proxies(self.config, wiring).await;
+        let replica = Replica::start_awaiting_proxies(self.config, wiring, None).await;
         let replica = replica.map_err(|error| format!("cannot start the replica: {error}"))?;
         let admit = SimRaftConnector::admit(move |host| self.running.lock().get(&host).copied());
         port.listen(&address_of(seat), replica.routes(), Arc::clone(&admit));

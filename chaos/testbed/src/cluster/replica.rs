@@ -4,6 +4,7 @@ use super::{
     ClusterError, Executable, Host, Process, ProcessEnvironment, ProcessError, ProcessPlacement,
     ReplicaClient,
 };
+use mux_raft::machine::level::HOLD_VARIABLE;
 use muxd_replica::config::Config;
 use muxd_replica::init::{ReplicaFiles, ReplicaPlan};
 use std::{
@@ -18,7 +19,9 @@ use std::{
 pub struct StartOptions {
     /// Emulates an older version that supports feature levels up to this one. `None` means the current version.
     pub feature_level_max: Option<u16>,
-    /// A different `muxd` binary to run. If set, the other fields are ignored.
+    /// The operator's hold on the feature level.
+    pub level_hold: Option<u16>,
+    /// A different `muxd` binary to run. If set, only `level_hold` applies.
     pub binary: Option<PathBuf>,
     /// Offset added to the replica's wall clock, in milliseconds.
     pub wall_offset_ms: i64,
@@ -150,8 +153,10 @@ fn launch(
     (spot, logs): (&ProcessPlacement, &Path),
 ) -> Result<Process, ProcessError> {
     let run: [OsString; 3] = ["run".into(), "--config".into(), config.into()];
+    let hold = start_as.level_hold.map(|level| ["env".into(), format!("{HOLD_VARIABLE}={level}").into()]);
+    let enter: Vec<OsString> = spot.enter.iter().cloned().chain(hold.into_iter().flatten()).collect();
     if let Some(binary) = &start_as.binary {
-        return Process::start_in(&spot.enter, name, &Executable::at(binary), &run, logs);
+        return Process::start_in(&enter, name, &Executable::at(binary), &run, logs);
     }
     let mut arguments: Vec<OsString> = vec!["__muxd".into()];
     if let Some(level) = start_as.feature_level_max {
@@ -161,5 +166,5 @@ fn launch(
         arguments.push(format!("--wall-offset-ms={}", start_as.wall_offset_ms).into());
     }
     arguments.extend(run);
-    Process::start_in(&spot.enter, name, executable, &arguments, logs)
+    Process::start_in(&enter, name, executable, &arguments, logs)
 }

@@ -22,7 +22,7 @@ mod timeline;
 
 pub(super) use cluster_events::ClusterEventLog;
 pub(super) use overview::get_overview;
-pub(super) use replicas::RESPONSE_TIMEOUT;
+pub(super) use replicas::{RESPONSE_TIMEOUT, call_all};
 pub(super) use series::PaymentHistory;
 
 use super::RpcResult;

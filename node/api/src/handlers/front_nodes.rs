@@ -1,9 +1,11 @@
 //! Lists, adds, disables and removes front nodes at run time.
 
 mod join;
+mod left;
 
 pub(crate) use join::JoinApi;
 pub(super) use join::{JoinCaller, describe_join, join};
+pub(super) use left::follow_configuration;
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
@@ -114,6 +116,11 @@ pub(super) async fn set_front_node_mode(
         proto::FrontNodeMode::Disabled => true,
         proto::FrontNodeMode::Unspecified => return Err(ApiError::Invalid("mode is required".into()).into()),
     };
+    if !disabled && context.read_cluster(|state| state.definition().left_nodes.contains(&node)) {
+        let why =
+            "no replica defines this front node: add it to the configuration again, which also enables it";
+        return Err(ApiError::Precondition(why.into()).into());
+    }
     context.submit(Command::SetFrontNodeDisabled { node, disabled }, fresh_request(), deadline).await?;
     tracing::info!(front_node = %node.short(), disabled, "front node enabled or disabled");
     Ok(Response::new(proto::SetFrontNodeModeResponse { front_node: find(context, &node) }))
@@ -363,5 +370,6 @@ fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNod
             .map_or_else(String::new, LinkStatus::text),
         kind: context.kind_of(&front.node),
         offer_warning: Dependents::of(state, context.scope(), &front.node).warning(),
+        left_configuration: state.definition().left_nodes.contains(&front.node),
     }
 }

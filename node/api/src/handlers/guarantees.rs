@@ -3,9 +3,10 @@
 //!
 //! Each replica checks its own links. The console and `muxcli status` collect the results of all replicas as alarms.
 
-use super::alarms::areas::guarantees::GUARANTEE_OFF;
+use super::alarms::areas::guarantees::{FINALISE, GUARANTEE_OFF};
 use super::alarms::{Finding, Label};
 use super::context::Context;
+use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::machine::level;
 use mux_raft::types::ReplicaId;
 use muxd_front_node::NodeKind;
@@ -14,6 +15,7 @@ use muxd_replica::link::{FenceView, JournalView, Links, ProtectionGaps};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     FeatureLevel,
+    LevelHold,
     Permission,
     ForceCloseOff,
     NoProxy,
@@ -24,7 +26,8 @@ enum Cause {
 }
 
 /// Each cause with its metric label.
-const CAUSES: [(Cause, &str); 8] = [
+const CAUSES: [(Cause, &str); 9] = [
+    (Cause::LevelHold, "level_hold"),
     (Cause::FeatureLevel, "feature_level"),
     (Cause::Permission, "permission"),
     (Cause::ForceCloseOff, "force_close_off"),
@@ -227,7 +230,8 @@ fn of_level(current: u16) -> Option<DisabledGuarantee> {
         "full disks or wrong clocks can harm the whole cluster, one application can use up what the others need, and \
          a fee estimate can send probes"
     } else if current < level::HEADS {
-        "it may not notice that its data was rolled back, if it has run on since"
+        "it may not notice that its data was rolled back if it has run on since, a late settle may have only 6 blocks to \
+         reach its node, and an unexplained HTLC after a restore affects every earlier invoice"
     } else {
         return None;
     };
@@ -283,13 +287,24 @@ impl Context {
         let rotation = current.and_then(|_| self.unfinished_rotation()).map(|(summary, remedy)| {
             DisabledGuarantee { cause: Cause::KeyRotation, affects_hold_invoices: false, summary, remedy }
         });
-        current.and_then(of_level).into_iter().chain(of_nodes(replica, &nodes)).chain(rotation).collect()
+        let held = |off: DisabledGuarantee| match self.level_holders().is_empty() {
+            true => off,
+            false => DisabledGuarantee { cause: Cause::LevelHold, remedy: FINALISE, ..off },
+        };
+        current
+            .and_then(of_level)
+            .map(held)
+            .into_iter()
+            .chain(of_nodes(replica, &nodes))
+            .chain(rotation)
+            .collect()
     }
 
     pub(super) fn guarantee_findings(&self) -> Vec<Finding> {
         let raise = |off: DisabledGuarantee| {
             let label = CAUSES.iter().find(|(cause, _)| *cause == off.cause).map_or("", |(_, label)| *label);
-            let is_rising = off.cause == Cause::FeatureLevel && self.may_level_rise();
+            let is_rising =
+                matches!(off.cause, Cause::FeatureLevel | Cause::LevelHold) && self.may_level_rise();
             GUARANTEE_OFF.raise(off.summary).about(Label::Cause, label).remedy(off.remedy).expected(is_rising)
         };
         self.disabled_guarantees().into_iter().map(raise).collect()
@@ -302,6 +317,14 @@ impl Context {
         members
             .into_values()
             .any(|member| member.program.is_none_or(|program| program.feature_level_max > current))
+    }
+
+    /// Returns the members whose hold keeps the feature level from rising.
+    pub(super) fn level_holders(&self) -> Vec<ReplicaId> {
+        let current = self.read_cluster(|state| state.feature_level());
+        let holds = |id: &ReplicaId| self.consensus.level_hold_of(*id).is_some_and(|hold| hold <= current);
+        let members = self.consensus.status().borrow().members.clone();
+        members.into_keys().filter(|id| current < COMMAND_FORMAT && holds(id)).collect()
     }
 
     pub(super) fn hold_invoice_warnings(&self) -> impl Iterator<Item = String> {

@@ -27,7 +27,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
         // Applied entries are committed, and the applied index may be ahead of the last published Raft status.
         commit_index: raft.committed.max(state.applied().index),
         applied_index: state.applied().index,
-        members: members(&raft),
+        members: members(context, &raft),
         front_nodes: state.front_nodes().map(|front| front_node(state, &links, front)).collect(),
         settings: Some(settings::view(state)),
         log_time_ms: state.date_ms(),
@@ -82,7 +82,7 @@ pub(super) async fn transfer_leader(
     Ok(Response::new(proto::TransferLeaderResponse { leader }))
 }
 
-fn members(raft: &RaftStatus) -> Vec<proto::Member> {
+fn members(context: &Context, raft: &RaftStatus) -> Vec<proto::Member> {
     let lag = |id| {
         let behind = raft.matched.get(id).map(|matched| raft.last_log_index.saturating_sub(*matched));
         if raft.leads && *id == raft.id { Some(0) } else { behind }
@@ -97,6 +97,7 @@ fn members(raft: &RaftStatus) -> Vec<proto::Member> {
             lag_entries: if raft.leads { lag(id) } else { None },
             version: member.program.as_ref().map_or_else(String::new, |program| program.version.clone()),
             feature_level_max: member.program.as_ref().map_or(0, |program| program.feature_level_max.into()),
+            feature_level_hold: context.consensus.level_hold_of(*id).map_or(0, u32::from),
         })
         .collect()
 }

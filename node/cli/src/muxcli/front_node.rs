@@ -231,6 +231,7 @@ fn row(node: &FrontNodeInfo, is_stale: bool) -> Vec<String> {
     let source = match (node.from_configuration, endpoints.is_empty()) {
         (true, _) => "configuration",
         (false, false) => "log",
+        (false, true) if node.left_configuration => "no replica",
         (false, true) => "other replicas",
     };
     vec![

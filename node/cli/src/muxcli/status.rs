@@ -11,6 +11,7 @@ use mux_proto::mux::v1::{
     FrontNodeStatus, GetOverviewRequest, GetOverviewResponse, GetStatusRequest, GetStatusResponse, Member,
     RestorationStatus, TransferLeaderRequest,
 };
+use mux_raft::machine::level::version_of;
 use muxd_api::handlers::alarms::areas::backups::RESTORE_INCOMPLETE;
 use muxd_api::handlers::alarms::areas::guarantees::GUARANTEE_OFF;
 use muxd_api::handlers::alarms::areas::sending::NODE_CANNOT_PAY;
@@ -138,6 +139,11 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
         ("Leader", leader),
         ("Quorum", if status.quorum { "in contact" } else { "NOT IN CONTACT" }.to_owned()),
         ("Feature level", feature_level(status)),
+        (
+            "Rollback",
+            rollback_version(status)
+                .map_or_else(|| "not possible".into(), |version| format!("possible, to {version}")),
+        ),
         ("Log time", format_ms(status.log_time_ms)),
         ("Invoices", counts(status)),
         ("Settle", settle_mode(status).to_owned()),
@@ -223,10 +229,24 @@ fn feature_level(status: &GetStatusResponse) -> String {
     let newest = status.members.iter().map(|member| member.feature_level_max).max().unwrap_or(0);
     let old = |member: &&Member| member.feature_level_max != 0 && member.feature_level_max < newest;
     let old: Vec<String> = status.members.iter().filter(old).map(|member| member.id.to_string()).collect();
+    let holds = |member: &&Member| (1..=level).contains(&member.feature_level_hold);
+    let holders: Vec<String> =
+        status.members.iter().filter(holds).map(|member| member.id.to_string()).collect();
+    if newest > level && !holders.is_empty() {
+        return format!("{level}; held by replica {}", holders.join(", "));
+    }
     if newest <= level || old.is_empty() {
         return level.to_string();
     }
     format!("{level}; rises to {newest} when replica {} is upgraded", old.join(", "))
+}
+
+/// Returns the oldest version that can read the cluster's data, if a member runs a later one.
+fn rollback_version(status: &GetStatusResponse) -> Option<&'static str> {
+    let version = |level: u32| version_of(u16::try_from(level).unwrap_or(u16::MAX));
+    let newest = status.members.iter().map(|member| member.feature_level_max).max()?;
+    let oldest = version(status.feature_level);
+    (newest > status.feature_level && version(newest) != oldest).then_some(oldest)
 }
 
 fn node_row(node: &FrontNodeStatus, has_quorum: bool) -> Vec<String> {
@@ -264,6 +284,7 @@ fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
         "commit_index": status.commit_index,
         "applied_index": status.applied_index,
         "feature_level": status.feature_level,
+        "rollback_version": rollback_version(status),
         "log_time_ms": status.log_time_ms,
         "state_hash": hex::encode(&status.state_hash),
         "event_sequence": status.event_sequence,
@@ -313,6 +334,7 @@ fn member_json(member: &Member, report: &ClusterReport) -> Value {
         "lag_entries": member.lag_entries,
         "version": member.version,
         "feature_level_max": member.feature_level_max,
+        "feature_level_hold": (member.feature_level_hold > 0).then_some(member.feature_level_hold),
     })
 }
 

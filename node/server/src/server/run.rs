@@ -125,6 +125,7 @@ async fn start(
     identity: Arc<ClientIdentity>,
 ) -> Result<RunningReplica, RunError> {
     let metrics = telemetry::install_metrics().map_err(RunError::Fatal)?;
+    let level_hold = super::level_hold().map_err(RunError::Config)?;
     let keys = Arc::new(load_keys(&config, &security).await?);
     let misconfigured = |error: anyhow::Error| RunError::Config(format!("{error:#}"));
     let client_ca = client_ca(&security, &config.certificate_store()).map_err(misconfigured)?;
@@ -153,7 +154,8 @@ async fn start(
         );
         of_replica.founding = ENDED;
     }
-    let replica = Replica::start_awaiting_proxies(of_replica, wiring).await.map_err(start_error)?;
+    let replica =
+        Replica::start_awaiting_proxies(of_replica, wiring, level_hold).await.map_err(start_error)?;
     replica.fit_to_volume();
     note_owner(&config).await;
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;

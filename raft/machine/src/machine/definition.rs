@@ -96,6 +96,8 @@ tagged_struct! {
         /// The nodes that an administrator gave an address or a macaroon's path at this level, or that a backup had without
         /// signed terms. Their links check that file.
         14 => pub checked_paths: BTreeSet<NodePubkey>,
+        /// The nodes that are disabled because no replica defines them.
+        16 => pub left_nodes: BTreeSet<NodePubkey>,
     }
 }
 
@@ -145,6 +147,13 @@ pub enum DefinitionCommand {
     },
     /// Begins a rotation of the credential key, or ends its overlap. That changes which MACs are valid.
     SetCredentialKey(KeyPhase),
+    /// Disables a front node that no replica defines any longer, or enables it after its return.
+    SetLeft {
+        /// The front node.
+        node: NodePubkey,
+        /// Whether it has left the configuration.
+        has_left: bool,
+    },
 }
 
 /// The arguments of [`Command::PutFrontNodeAccess`], and the terms that take effect with them.
@@ -175,10 +184,14 @@ impl From<DefinitionCommand> for Command {
 }
 
 impl DefinitionCommand {
+    pub(super) fn level(&self) -> u16 {
+        if matches!(self, Self::SetLeft { .. }) { level::LEFT_NODES } else { level::DEFINITION }
+    }
+
     /// Returns whether the command can take a privilege away.
     pub(super) fn is_revocation(&self) -> bool {
         match self {
-            Self::SetDomain(_) | Self::SetZone { .. } => false,
+            Self::SetDomain(_) | Self::SetZone { .. } | Self::SetLeft { .. } => false,
             Self::SetWebhookNetworks { .. } | Self::SetTerms { .. } | Self::SetCredentialKey(_) => true,
             Self::Join(join) => join.terms.value.paying.is_some(),
         }
@@ -197,7 +210,7 @@ impl DefinitionCommand {
             }
             Self::Join(join) => join.file.iter().any(is_long) || has_long_text(&join.terms.value),
             Self::SetTerms { terms, .. } => has_long_text(&terms.value),
-            Self::SetCredentialKey(_) => false,
+            Self::SetCredentialKey(_) | Self::SetLeft { .. } => false,
         }
     }
 }
@@ -227,7 +240,7 @@ impl DefinitionRecords {
     /// Keeps the right to pay of a removed node, so that an administrator cannot hide its payments from a reconciliation.
     /// Also keeps a paying node's replaced certificate, or adding the node again would bring back the configured one.
     pub(super) fn note_removal(&mut self, node: &NodePubkey) {
-        if self.joins.contains_key(node) {
+        if self.left_nodes.remove(node) || self.joins.contains_key(node) {
             self.note_change();
         }
         let is_replaced =
@@ -288,6 +301,19 @@ impl State {
                 if !self.advance_credential_key(*phase) {
                     return invalid("the cluster has another credential key");
                 }
+            }
+            DefinitionCommand::SetLeft { node, has_left } => {
+                // A late command must not undo a join, or what an operator did after the return.
+                let is_joined = self.front_node_access(node).is_some();
+                if *has_left == self.definition.left_nodes.contains(node) || (*has_left && is_joined) {
+                    return Reply::Done;
+                }
+                let reply = self.links(step).set_front_node_disabled(*node, *has_left);
+                if reply != Reply::Done {
+                    return reply;
+                }
+                self.definition.left_nodes.retain(|left| left != node);
+                self.definition.left_nodes.extend(has_left.then_some(*node));
             }
             DefinitionCommand::Join(join) => return self.join_front_node(step, join),
             DefinitionCommand::SetTerms { node, terms, replaces } => {

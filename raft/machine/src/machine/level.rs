@@ -19,12 +19,16 @@
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
 //! | 13 | 0.9.0 | a reserve of disk space; refused HTLCs; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
-//! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination |
+//! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination; front nodes that have left the configuration |
 
 use super::applications::ApplicationCommand;
 use super::command::{COMMAND_FORMAT, Command};
 use super::offers::OfferCommand;
 use super::sending::SendingCommand;
+
+/// The environment variable that holds the level down, so that an upgrade can be rolled back. It is no configuration key,
+/// because version 0.9.0 must start with it.
+pub const HOLD_VARIABLE: &str = "MUXD_FEATURE_LEVEL_HOLD";
 
 /// The initial feature level of a cluster.
 pub const FIRST: u16 = 1;
@@ -140,6 +144,9 @@ pub const HEADS: u16 = 14;
 /// invoices, and the state has the issuers of the replicas' certificates: see [`super::recovery`].
 pub const RESTORE_RECORDS: u16 = 14;
 
+/// The feature level from which the state records that a front node has left the configuration.
+pub const LEFT_NODES: u16 = 14;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -205,7 +212,7 @@ impl Command {
             Self::DiskSpace(_) => DISK_SPACE,
             Self::Clock(_) => CLOCK,
             Self::Extended(command) => command.level(),
-            Self::Definition(_) => DEFINITION,
+            Self::Definition(command) => command.level(),
             Self::WidenMargin => WIDE_MARGIN,
         }
     }

@@ -1,6 +1,5 @@
-use crate::consensus::SoftwareVersion;
 use crate::replica::core::LocalReplica;
-use crate::replica::peer_status::{peer_status_within, program};
+use crate::replica::peer_status::{level_allowed_by, peer_status_within};
 use crate::types::{ReplicaId, StoreId};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::BTreeMap;
@@ -12,9 +11,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// Maximum age of a usable response. A member that responded earlier may run a different version by now.
 pub(super) const FRESH: Duration = Duration::from_secs(1);
 
-/// The version and store id of each member that responded.
+/// The highest allowed feature level and the store id of each member that responded.
 pub(super) type VersionReports = BTreeMap<ReplicaId, VersionReport>;
-pub(super) type VersionReport = (SoftwareVersion, Option<StoreId>);
+pub(super) type VersionReport = (u16, Option<StoreId>);
 
 /// The result of the most recently sent query that has completed, for each member.
 #[derive(Debug, Default)]
@@ -74,7 +73,7 @@ pub(super) async fn poll_members(local: &LocalReplica, limit: Duration) -> Versi
                     // Discard a late response: if this process was stalled, the response may be arbitrarily old.
                     let in_time = status.filter(|_| sent_at.elapsed() <= limit);
                     let answer = in_time.map(|status| {
-                        (program(&status), StoreId::try_from(status.store.as_ref()).ok())
+                        (level_allowed_by(&status), StoreId::try_from(status.store.as_ref()).ok())
                     });
                     (*id, VersionPollResult { question, at: Instant::now(), answer })
                 }));
@@ -91,8 +90,7 @@ mod tests {
     use super::*;
 
     fn heard(question: u32, at: Instant, level: Option<u16>) -> VersionPollResult {
-        let answer =
-            level.map(|level| (SoftwareVersion { version: String::new(), feature_level_max: level }, None));
+        let answer = level.map(|level| (level, None));
         VersionPollResult { question, at, answer }
     }
 
@@ -102,7 +100,7 @@ mod tests {
         let after = |ms| start + Duration::from_millis(ms);
         let members = [(2, String::new()), (3, String::new())];
         let levels = |poll: VersionPoll, now| -> Vec<(ReplicaId, u16)> {
-            poll.fresh(now).into_iter().map(|(id, answer)| (id, answer.0.feature_level_max)).collect()
+            poll.fresh(now).into_iter().map(|(id, answer)| (id, answer.0)).collect()
         };
         let mut poll = VersionPoll::default();
         assert!(poll.is_complete(&[], start), "a poll of no members is complete");

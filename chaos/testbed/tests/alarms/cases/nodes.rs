@@ -7,7 +7,7 @@ use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::lndsim::v1::MineBlocksRequest;
 use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::Preimage;
-use mux_testbed::cluster::RelayState;
+use mux_testbed::cluster::{NodeSource, RelayState};
 use mux_testbed::payer::PaymentPlan;
 use std::fs;
 
@@ -23,6 +23,7 @@ rows![
     the_only_lnd_raises_proxy_away_although_it_is_disabled,
     an_lnd_that_is_ten_blocks_behind_raises_front_node_unused,
     a_replica_that_cannot_reach_a_proxy_raises_link_down,
+    a_node_that_no_file_has_raises_node_left_configuration,
     a_standby_that_cannot_start_raises_proxy_no_standby,
     a_proxy_without_a_journal_raises_guarantee_off,
 ];
@@ -45,6 +46,36 @@ fn a_killed_proxy_raises_no_stream() -> Case {
             assert_outage(world, "proxy").await;
         })
         .remedy(async |world| world.cluster.restart_proxy(BOB).await.unwrap())
+}
+
+fn a_node_that_no_file_has_raises_node_left_configuration() -> Case {
+    Case::new("MuxNodeLeftConfiguration")
+        .options(|options| (options.lnds, options.node_source) = (2, NodeSource::Blocks))
+        .cause(async |world| {
+            let file = world.cluster.replicas[0].dir.join("muxd.toml");
+            fs::copy(&file, file.with_extension("whole")).unwrap();
+            let without_bob = |text: String| {
+                let mut config: toml::Table = text.parse().unwrap();
+                config["front_nodes"].as_array_mut().unwrap().remove(BOB);
+                config.to_string()
+            };
+            world.cluster.replicas[0].process.terminate(SOON).await.unwrap();
+            fs::write(&file, without_bob(fs::read_to_string(&file).unwrap())).unwrap();
+            world.cluster.restart_replica(0).unwrap();
+        })
+        .check(async |world| {
+            world.assert_status_has(&["bob is disabled, because it has left", "front-node remove"]).await;
+            assert!(world.cli(0, &["front-node", "list"]).await.contains("no replica"));
+            let refused = world.try_cli(0, &["front-node", "enable", "bob"]).await;
+            assert!(refused.err.contains("add it to the configuration again"), "{refused:?}");
+        })
+        .remedy(async |world| {
+            let whole = fs::read_to_string(world.cluster.replicas[0].dir.join("muxd.whole")).unwrap();
+            world.reconfigure_replica(0, &|_| whole.clone()).await;
+            let is_enabled =
+                || async { world.json(0, &["status"]).await["front_nodes"][BOB]["disabled"] == false };
+            wait_until("bob is enabled again", || async { is_enabled().await.then_some(()) }).await;
+        })
 }
 
 fn a_killed_lnd_raises_proxy_away() -> Case {

@@ -30,6 +30,7 @@ rows![
     a_wrong_address_raises_api_unreachable,
     two_voters_of_three_in_one_zone_raise_zone_majority,
     an_unfinished_upgrade_raises_versions_differ,
+    a_hold_raises_feature_level_held,
     a_key_in_only_one_file_raises_configuration_differs,
     a_backup_from_before_a_key_rotation_raises_definition_rejected,
     a_clock_that_is_a_minute_ahead_raises_clock_wrong,

@@ -10,7 +10,7 @@ use mux_raft::types::Preimage;
 use mux_testbed::cluster::{Executable, Replica, StartOptions};
 use mux_testbed::payer::PaymentPlan;
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 const ADD_INVOICE: &str = "mux.v1.InvoiceService/AddInvoice";
@@ -47,27 +47,102 @@ macro_rules! tests_of_release {
 tests_of_release!(from_0_8, "MUX_TEST_PROGRAMS_0_8", 12);
 tests_of_release!(from_0_9, "MUX_TEST_PROGRAMS_0_9", 13);
 
-/// Alice's proxy is upgraded while the replicas are old, and Bob's after them.
-async fn upgrade_under_payments(old: PathBuf, level: u16) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the muxd and demo of 0.9.0"]
+async fn with_a_hold_the_previous_release_takes_over_again_and_is_upgraded_a_second_time() {
+    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_9").expect("set MUX_TEST_PROGRAMS_0_9"));
+    let mut world = Box::pin(start_old(&old)).await;
+    rises_to(&world, 13).await;
+    let shop = add_shop(&world).await;
+    let order = json!({ "amount_msat": 50_000, "idempotency_key": "order-1" });
+    let ordered = shop.call(ADD_INVOICE, order.clone()).await;
+    let load = BackgroundPayments::start(&world);
+    let (old_demo, new_demo) = (old.join("demo"), PathBuf::from(env!("CARGO_BIN_EXE_demo")));
+    let held = StartOptions { level_hold: Some(13), ..StartOptions::default() };
+    let steps = [
+        ("the upgrade with a hold", held.clone(), &new_demo, json!("0.9.0")),
+        (
+            "the rollback",
+            StartOptions { binary: Some(old.join("muxd")), ..held.clone() },
+            &old_demo,
+            Value::Null,
+        ),
+        ("the second upgrade", held, &new_demo, json!("0.9.0")),
+    ];
+    for (number, (step, start_as, demo, rollback)) in (1..).zip(steps) {
+        world.step(step);
+        let preimage = Preimage([number; 32]);
+        let holding = world.accept_hold(&preimage).await;
+        // Alice's proxy is reloaded before the replicas restart, and Bob's after them.
+        reload_proxy(&mut world, ALICE, demo).await;
+        Box::pin(restart_all(&mut world, &load, &start_as)).await;
+        reload_proxy(&mut world, BOB, demo).await;
+        world.settle_hold(&preimage, holding).await;
+        for through in 0..3 {
+            receive_and_pay(&world, &shop.at_replica(&world.cluster, through), &order, &ordered).await;
+        }
+        wait_until("the status shows whether a rollback is possible", || async {
+            let status = world.json(0, &["status"]).await;
+            assert_eq!(status["feature_level"], 13, "{step}");
+            (status["rollback_version"] == rollback).then_some(())
+        })
+        .await;
+        world.covering_backup().await;
+    }
+
+    world.step("removing the hold finalises the upgrade");
+    Box::pin(restart_all(&mut world, &load, &StartOptions::default())).await;
+    rises_to(&world, COMMAND_FORMAT).await;
+    assert_eq!(world.json(0, &["status"]).await["rollback_version"], Value::Null);
+    load.stop().await;
+    world.check_ledger().await;
+}
+
+async fn restart_all(world: &mut TestCluster, load: &BackgroundPayments, start_as: &StartOptions) {
+    for at in 0..3 {
+        end(world, at).await;
+        world.cluster.replicas[at].start_as = start_as.clone();
+        world.cluster.restart_replica(at).unwrap();
+        follows(world, load, at).await;
+    }
+}
+
+/// Starts the replicas and the proxies of an earlier release.
+async fn start_old(old: &Path) -> TestCluster {
     let mut world = Box::pin(TestCluster::start(|options| {
         options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
         (options.lnd_proxies, options.paying_nodes) = (true, true);
     }))
     .await;
-    let installed = [ALICE, BOB].map(|lnd| world.cluster.dir().join(format!("installed-proxy-{lnd}")));
-    for (lnd, program) in world.cluster.lnds.iter_mut().zip(&installed) {
-        std::fs::copy(old.join("demo"), program).unwrap();
-        let proxy = lnd.proxy.as_mut().unwrap();
-        proxy.executable = Executable::at(program);
+    for lnd in [ALICE, BOB] {
+        let program = install_proxy(&world, lnd, &old.join("demo"));
+        let proxy = world.cluster.lnds[lnd].proxy.as_mut().unwrap();
+        proxy.executable = Executable::at(&program);
         proxy.restart().await.unwrap();
         proxy.wait_for_standby(SOON).await.unwrap();
     }
-    let upgrade_proxy = async |world: &mut TestCluster, lnd: usize| {
-        std::fs::remove_file(&installed[lnd]).unwrap();
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_demo"), &installed[lnd]).unwrap();
-        world.cluster.lnds[lnd].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
-    };
     world.cluster.wait_ready(SOON).await.unwrap();
+    world
+}
+
+/// Replaces the proxy's program as a package does. A symbolic link would let the proxy find its former program again.
+fn install_proxy(world: &TestCluster, lnd: usize, program: &Path) -> PathBuf {
+    let installed = world.cluster.dir().join(format!("installed-proxy-{lnd}"));
+    let next = installed.with_extension("new");
+    std::fs::copy(program, &next).unwrap();
+    std::fs::rename(next, &installed).unwrap();
+    installed
+}
+
+async fn reload_proxy(world: &mut TestCluster, lnd: usize, program: &Path) {
+    install_proxy(world, lnd, program);
+    world.cluster.lnds[lnd].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
+}
+
+/// Alice's proxy is upgraded while the replicas are old, and Bob's after them.
+async fn upgrade_under_payments(old: PathBuf, level: u16) {
+    let mut world = Box::pin(start_old(&old)).await;
+    let demo = Path::new(env!("CARGO_BIN_EXE_demo"));
     rises_to(&world, level).await;
     let shop = add_shop(&world).await;
     let order = json!({ "amount_msat": 50_000, "idempotency_key": "order-1" });
@@ -75,7 +150,7 @@ async fn upgrade_under_payments(old: PathBuf, level: u16) {
     let preimage = Preimage([1; 32]);
     let held = world.accept_hold(&preimage).await;
     let load = BackgroundPayments::start(&world);
-    upgrade_proxy(&mut world, ALICE).await;
+    reload_proxy(&mut world, ALICE, demo).await;
 
     world.step("the replicas are upgraded while payments continue in both directions");
     for at in 0..3 {
@@ -98,7 +173,7 @@ async fn upgrade_under_payments(old: PathBuf, level: u16) {
     receive_and_pay(&world, &shop.at_replica(&world.cluster, 0), &order, &ordered).await;
 
     world.step("the last proxy is upgraded, and the payments from before the upgrade complete");
-    upgrade_proxy(&mut world, BOB).await;
+    reload_proxy(&mut world, BOB, demo).await;
     load.wait_for_more(SOME).await;
     load.stop().await;
     Box::pin(roll_back_too_late(&mut world, old.join("muxd"), level)).await;

@@ -5,6 +5,7 @@ use super::catalogue::{Entry, Label};
 use super::collect::confirmed_overview;
 use super::finding::Finding;
 use crate::handlers::context::Context;
+use crate::handlers::front_nodes::follow_configuration;
 use mux_proto::mux::v1::GetOverviewResponse;
 use mux_raft::types::ReplicaId;
 use muxd_common::task;
@@ -56,7 +57,13 @@ impl Context {
         gauge: Arc<AlarmGauge>,
     ) -> AbortOnDropHandle<()> {
         self.monitoring.get_or_init(|| monitoring);
-        AbortOnDropHandle::new(task::spawn(run(Arc::clone(self), gauge)))
+        let context = Arc::clone(self);
+        AbortOnDropHandle::new(task::spawn(async move {
+            tokio::join!(
+                Box::pin(follow_configuration(&context)),
+                Box::pin(run(Arc::clone(&context), gauge))
+            );
+        }))
     }
 }
 

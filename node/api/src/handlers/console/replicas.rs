@@ -31,7 +31,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Calls every member, including this replica, and returns the responses that arrive in time. An older version does
 /// not know these calls, so its response is empty.
-pub(super) async fn call_all(context: &Context, call: Call) -> BTreeMap<ReplicaId, RelayResponse> {
+pub(in crate::handlers) async fn call_all(
+    context: &Context,
+    call: Call,
+) -> BTreeMap<ReplicaId, RelayResponse> {
     let members: Vec<_> = context.consensus.status().borrow().members.keys().copied().collect();
     let call_one = async |id| match timeout(RESPONSE_TIMEOUT, call_one(context, id, call.clone())).await {
         Ok(Ok(response)) => Some((id, response)),
@@ -42,7 +45,7 @@ pub(super) async fn call_all(context: &Context, call: Call) -> BTreeMap<ReplicaI
 }
 
 impl Context {
-    pub(super) fn report_call(&self, last_backup_ms: u64) -> Call {
+    pub(in crate::handlers) fn report_call(&self, last_backup_ms: u64) -> Call {
         let id = self.consensus.status().borrow().id;
         let stopping = self.alarm_history.lock().is_stopped(id);
         let lacks_quorum = !self.consensus.status().borrow().quorum;

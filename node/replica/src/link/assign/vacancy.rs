@@ -49,6 +49,7 @@ impl VacancyTracker {
             let lasts = since.map_or(Duration::ZERO, |since| now.saturating_sub(*since));
             let is_alarming = lasts >= ALARM_AFTER
                 && !state.is_in_maintenance(&front.node)
+                && !state.definition().left_nodes.contains(&front.node)
                 && self.alarmed.insert(front.node);
             all.push(StreamVacancy { alias: front.alias.clone(), lasts, is_alarming });
         }

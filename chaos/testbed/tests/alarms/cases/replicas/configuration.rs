@@ -36,6 +36,31 @@ pub(super) fn an_unfinished_upgrade_raises_versions_differ() -> Case {
         })
 }
 
+pub(super) fn a_hold_raises_feature_level_held() -> Case {
+    Case::new("MuxFeatureLevelHeld")
+        .options(|options| (options.replicas, options.start_as.feature_level_max) = (3, Some(13)))
+        .standing(&["MuxGuaranteeOff", "MuxVersionsDiffer", "MuxMarginNarrow"])
+        .cause(async |world| {
+            world.cluster.replicas[1].start_as.level_hold = Some(13);
+            for at in [1, 0, 2] {
+                upgrade(world, at).await;
+            }
+        })
+        .check(async |world| {
+            wait_doctor(world, 0, "EXPECTED MuxFeatureLevelHeld").await;
+            let status = world.cli(0, &["status"]).await;
+            for text in
+                ["13; held by replica 2", "possible, to 0.9.0", "a late settle may have", "To finalise"]
+            {
+                assert!(status.contains(text), "{text}: {status}");
+            }
+        })
+        .remedy(async |world| {
+            world.cluster.replicas[1].start_as.level_hold = None;
+            upgrade(world, 1).await;
+        })
+}
+
 async fn upgrade(world: &mut TestCluster, at: usize) {
     world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
     world.cluster.upgrade_replica(at, None).unwrap();

@@ -3,17 +3,31 @@
 use super::*;
 use muxd_replica::link::Links;
 
+pub(in crate::handlers) const FINALISE: &str = "To finalise the upgrade, restart each replica without MUXD_FEATURE_LEVEL_HOLD, or \
+    remove the chart value featureLevelHold. No rollback is possible afterwards.";
+
 entries! {
     // A cluster without proxies is a supported set-up, so that cause fires no alert. Nor does a standby's fence, which
-    // only a failover can set.
+    // only a failover can set, or a hold on the feature level, which has its own.
     GUARANTEE_OFF = Entry::warning("MuxGuaranteeOff", &[Area::Guarantees], "Run `muxcli status`, which gives the remedy for each cause.")
         .needs(&[Need::Reports, Need::Node])
         .alert(15 * MINUTE, &[Label::Cause], "{job}: a guarantee does not hold ({cause}); muxcli status gives the remedy")
-        .only(r#"cause!="no_proxy",cause!="unfenced_endpoint""#)
-        .old_query(r#"max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0"#);
+        .only(r#"cause!="no_proxy",cause!="unfenced_endpoint",cause!="level_hold""#)
+        .old_query(r#"max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy",cause!="level_hold"}) > 0"#);
+
+    LEVEL_HELD = Entry::warning("MuxFeatureLevelHeld", &[Area::Versions], FINALISE)
+        .alert(72 * HOUR, &[], "{job}: the feature level has been held for 3 days; finalise the upgrade, or roll it back");
 }
 
-pub(super) const CHECKS: &[Check] = &[Check::Replica(of_replica)];
+pub(super) const CHECKS: &[Check] =
+    &[Check::Replica(of_replica), Check::Cluster(|context, _| of_hold(context))];
+
+fn of_hold(context: &Context) -> Vec<Finding> {
+    let holders: Vec<_> = context.level_holders().iter().map(ToString::to_string).collect();
+    let summary = "New features and guarantees are off, because the feature level is held for a rollback.";
+    let finding = LEVEL_HELD.raise(summary.into()).detail(&format!("held by replica {}", holders.join(", ")));
+    Vec::from_iter((!holders.is_empty()).then(|| finding.expected(true)))
+}
 
 /// While a new replica replays the log, it passes through old rotations, and its first attempts to fetch the macaroons
 /// may time out.

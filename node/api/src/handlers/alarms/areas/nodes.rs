@@ -5,7 +5,7 @@ use mux_proto::mux::raft::v1::LinkReport;
 use mux_proto::mux::v1::FrontNodeOverview;
 use mux_raft::machine::State;
 use mux_raft::machine::model::SESSION_FRESH_MS;
-use mux_raft::types::ReplicaId;
+use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_front_node::untested_version;
 use muxd_replica::link::FrontNodeView;
 
@@ -46,6 +46,15 @@ entries! {
             "max by (job, namespace, node) (mux_front_node_healthy) == 0 unless on (job, namespace, node) mux_front_node_removed == 1",
         );
 
+    NODE_LEFT = Entry::warning(
+        "MuxNodeLeftConfiguration",
+        &[Area::Nodes],
+        "Add the node to the chart's values or to every replica's configuration again, or remove it for good with \
+         `muxcli front-node remove`.",
+    )
+    .needs(&[Need::Quorum, Need::Reports])
+    .alert(MINUTE, &[Label::Node], "{job}: front node {node} has left the configuration; add it again, or remove it");
+
     LINK_DOWN = Entry::warning(
         "MuxLinkDown",
         &[Area::Nodes],
@@ -75,7 +84,11 @@ pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(of_streams),
     Check::Cluster(|_, facts| of_links(facts)),
     Check::Cluster(of_endpoints),
-    Check::Cluster(|_, facts| unchecked(facts.overview, &facts.nodes)),
+    Check::Cluster(|context, facts| {
+        let mut cluster = facts.overview.clone();
+        cluster.front_nodes.retain(|node| !has_left(context, facts, node));
+        unchecked(&cluster, &facts.nodes)
+    }),
 ];
 
 /// Returns the replicas' links to the node with this public key.
@@ -142,6 +155,10 @@ fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     }
     let named = context.offers.get().map(|messenger| messenger.named_nodes()).unwrap_or_default();
     for node in &facts.overview.front_nodes {
+        if has_left(context, facts, node) {
+            found.push(left(node));
+            continue;
+        }
         // Every election interrupts the sessions, without a change of the links.
         let (has_session, is_interrupted) = context.read_cluster(|state| {
             let is_interrupted =
@@ -156,6 +173,22 @@ fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
         found.extend(finding.map(|finding| finding.about(Label::Node, &node.alias)));
     }
     found
+}
+
+/// Returns whether no replica has a link to a disabled node that was never joined.
+fn has_left(context: &Context, facts: &ClusterFacts<'_>, node: &FrontNodeOverview) -> bool {
+    let key = NodePubkey::try_from(&*node.pub_key);
+    let is_joined =
+        key.is_ok_and(|key| context.read_cluster(|state| state.front_node_access(&key).is_some()));
+    node.disabled && !is_joined && links_to(facts.reports, &node.pub_key).is_empty()
+}
+
+/// The alarm is critical while an HTLC, an invoice or an offer needs the node.
+fn left(node: &FrontNodeOverview) -> Finding {
+    let effect =
+        if node.in_maintenance { "is disabled" } else { "is disabled and cannot complete its payments" };
+    let summary = format!("{} {effect}, because it has left the configuration.", node.alias);
+    NODE_LEFT.raise(summary).about(Label::Node, &node.alias).critical(!node.in_maintenance)
 }
 
 /// Ignores the session's term, as `mux_lnd_stream_missing_seconds` does.
@@ -289,7 +322,6 @@ fn unchecked(cluster: &GetOverviewResponse, probed: &[ProbedNode]) -> Vec<Findin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_raft::types::NodePubkey;
     use muxd_replica::link::JournalView;
 
     fn failing() -> LinkReport {
