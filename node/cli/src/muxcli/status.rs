@@ -142,7 +142,7 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
         (
             "Rollback",
             rollback_version(status)
-                .map_or_else(|| "not possible".into(), |version| format!("possible, to {version}")),
+                .map_or_else(|| "to no earlier version".into(), |version| format!("possible, to {version}")),
         ),
         ("Log time", format_ms(status.log_time_ms)),
         ("Invoices", counts(status)),
