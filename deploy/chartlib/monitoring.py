@@ -12,8 +12,8 @@ DEPLOY = Path(__file__).resolve().parents[1]
 RULES = DEPLOY / "prometheus" / "mux.rules.yaml"
 # Values for the variables that Grafana substitutes.
 VARIABLES = {"$namespace": "", "$job": "mux", "$__rate_interval": "1m", "$__range": "1h"}
-# Metrics that kube-state-metrics exports.
-FOREIGN = {"kube_cronjob_status_last_successful_time", "kube_cronjob_created"}
+# Metrics that Prometheus and kube-state-metrics provide.
+FOREIGN = {"up", "kube_cronjob_status_last_successful_time", "kube_cronjob_created"}
 
 
 def alerts() -> list[dict[str, Any]]:
@@ -40,5 +40,5 @@ def panels() -> Iterator[tuple[str, str]]:
 
 
 def series_of(query: str) -> set[str]:
-    """Returns the metric names that a query uses."""
-    return set(re.findall(r"\b(?:mux|process|kube)_\w+|\bup\b", query))
+    """Returns the metric names that a query uses. `mux_cluster` is a label."""
+    return set(re.findall(r"\b(?:mux|process|kube)_\w+|\bup\b", query)) - {"mux_cluster"}

@@ -65,7 +65,7 @@ tests:
     input_series:
       - {series: 'mux_build_info{job="mux",instance="mux-0",version="0.10.0"}', values: '1x14'}
       - {series: 'mux_alarm_checks_total{job="mux",instance="mux-0"}', values: '0 12x13'}
-      - {series: 'mux_proxy_journal_needs_backup{job="lnd",instance="lnd-0"}', values: '1x5 stale'}
+      - {series: 'mux_proxy_journal_needs_backup{job="lnd",instance="lnd-0",mux_cluster="/mux"}', values: '1x5 stale'}
       - {series: 'mux_alarm_active{job="mux",instance="mux-0",name="MuxJournalNeedsBackup",node="alice"}', values: '1x14'}
     alert_rule_test:
       - eval_time: 13m
@@ -232,7 +232,7 @@ tests:
         exp_alerts:
           - exp_labels: {namespace: pay, cronjob: mux-backup, severity: warning}
             exp_annotations:
-              summary: "mux-backup: no backup has succeeded for a day"
+              summary: "mux-backup: a backup is overdue"
               runbook_url: deploy/runbooks/MuxBackupOld.md
 
   - name: proxies next to LND nodes

@@ -241,8 +241,8 @@ monitoring:
 backup:
   enabled: false
   schedule: "17 * * * *"
-  # The restic repository: either a path under /backups, which is a dedicated volume, or a remote repository such as
-  # s3:https://s3.example/mux. Backups are encrypted before they leave the pod, with a key that is derived from the seed.
+  # The restic repository. Use a remote one, such as s3:https://s3.example/mux. A path under /backups is on a dedicated volume,
+  # which is lost with its zone. Backups are encrypted before they leave the pod, with a key that is derived from the seed.
   repository: /backups/mux
   # Name of a Secret whose keys become environment variables for restic, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   existingSecret: ""

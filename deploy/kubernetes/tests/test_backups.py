@@ -1,6 +1,8 @@
 """The backup CronJob with different repositories."""
 
-from harness.commands import until
+import json
+
+from harness.commands import CommandError, until
 from harness.kubectl import secret
 from harness.payments import payments
 
@@ -32,3 +34,22 @@ def test_backup_to_s3(s3_url, local_cluster, release):
         assert release.run_backup()
         assert release.run_backup()
     assert "<Key>snapshots/" in local_cluster.fetch(f"{s3_url}?prefix=snapshots/")
+
+
+def test_lost_backup_volume_raises_an_alarm(prometheus, new_release):
+    release = new_release
+
+    def backups():
+        try:
+            report = release.muxcli("doctor")
+        except CommandError as error:
+            report = json.JSONDecoder().raw_decode(error.output)[0]
+        return {finding["name"] for finding in report["findings"] if finding["name"].startswith("MuxBackup")}
+
+    release.install("backup.enabled=true", "backup.schedule=* * * * *")
+    assert "WARNING: The backups are on one volume" in release.helm("get", "notes", release.name)
+    until("a scheduled backup has run", lambda: not backups(), 180)
+    # No new pod can use a claim that is being deleted.
+    release.kubectl("delete", "pvc", "mux-backups", "--wait=false")
+    until("doctor reports the missed backup", lambda: backups() == {"MuxBackupOld"}, 300)
+    until("the alert is pending", lambda: "MuxBackupOld" in prometheus.alerts(release.namespace.name, "pending"))

@@ -3,6 +3,7 @@
 #
 # `critical` means that payments are failing or funds are at risk now. `warning` needs a response on the same day.
 # The labels `job` and `namespace` (if present) identify a cluster, so all replicas of one cluster must have the same values.
+# A proxy's label `mux_cluster` names its cluster as NAMESPACE/JOB. Without it, the proxy and the replicas may both report a fault.
 # The `instance` label names a replica. Rules map a `peer` id to it through mux_replica_info, and keep the id if that is missing.
 # What an `isolated` replica reports about the cluster counts only if no replica has a quorum.
 # A clause with `mux_ready unless mux_alarm_checks_total` applies only while a replica runs a version before 0.9.0.
@@ -14,7 +15,10 @@ groups:
           max by (job, namespace) (mux_alarm_active{name="MuxNoQuorum",isolated=""}
           or mux_alarm_active{name="MuxNoQuorum"} unless on (job, namespace) mux_raft_has_quorum == 1)
           or max by (job, namespace) (mux_raft_has_quorum) == 0
-          or group by (job, namespace) (last_over_time(mux_raft_has_quorum[1h])) unless group by (job, namespace) (mux_raft_has_quorum)
+          or (group by (job, namespace) (mux:expected_cluster or up{job="mux"} or last_over_time(mux_raft_has_quorum[1h])
+          or last_over_time(ALERTS{alertname="MuxNoQuorum"}[1h]) and on (job, namespace) up == 0)
+          or on () label_replace(absent(mux_raft_has_quorum), "job", "mux", "", ""))
+          unless on (job, namespace) mux_raft_has_quorum
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -286,17 +290,19 @@ groups:
 
       - alert: MuxBackupOld
         expr: |
-          (time() - max by (namespace, cronjob) (
-          kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400)
-          or on (namespace) (max by (job, namespace) (mux_alarm_active{name="MuxBackupOld",isolated=""}
+          label_replace((label_join(label_replace(time() - max by (namespace, cronjob) (
+          kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400,
+          "mux_cluster", "$1", "cronjob", "(.+?)(-mux)?-backup"), "mux_cluster", "/", "namespace", "mux_cluster"))
+          or on (mux_cluster) label_join(max by (job, namespace) (mux_alarm_active{name="MuxBackupOld",isolated=""}
           or mux_alarm_active{name="MuxBackupOld"} unless on (job, namespace) mux_raft_has_quorum == 1)
           or (max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
           and on (job) mux_ready{namespace=""} offset 1d)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total))
+          and on (job, namespace) (mux_ready unless mux_alarm_checks_total),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cronjob }}{{ $labels.job }}: no backup has succeeded for a day"
+          summary: "{{ $labels.cronjob }}{{ $labels.job }}: a backup is overdue"
           runbook_url: deploy/runbooks/MuxBackupOld.md
 
       - alert: MuxRestoreIncomplete
@@ -347,6 +353,16 @@ groups:
           summary: "{{ $labels.job }}: the route hints of new invoices omit LND {{ $labels.node }}"
           runbook_url: deploy/runbooks/MuxFrontNodeUnused.md
 
+      - alert: MuxNodeLeftConfiguration
+        expr: |
+          max by (job, namespace, node) (mux_alarm_active{name="MuxNodeLeftConfiguration",isolated=""}
+          or mux_alarm_active{name="MuxNodeLeftConfiguration"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: front node {{ $labels.node }} has left the configuration; add it again, or remove it"
+          runbook_url: deploy/runbooks/MuxNodeLeftConfiguration.md
+
       - alert: MuxLinkDown
         expr: |
           max by (job, namespace, peer, node) (mux_alarm_active{name="MuxLinkDown",isolated=""}
@@ -361,13 +377,17 @@ groups:
 
       - alert: MuxProxyAway
         expr: |
-          (label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
-          unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on () mux_proxy_seat_held == 1)
-          unless on () (count(mux_proxy_seat_held == 0 unless mux_proxy_lnd_waiting == 1) or vector(0))
-          <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}))
+          label_replace((label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
+          unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on (job, namespace, mux_cluster) mux_proxy_seat_held == 1)
+          unless on (mux_cluster) sum by (mux_cluster) (mux_proxy_seat_held == bool 0 unless mux_proxy_lnd_waiting == 1 or 0 * mux_proxy_seat_held)
+          <= count by (mux_cluster) (group by (mux_cluster, node) (
+          label_join(mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}, "mux_cluster", "/", "namespace", "job")
+          or mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}
+          unless on () count(group by (job, namespace) (mux_ready or ALERTS{alertname="MuxNoQuorum"})) > 1))
           or mux_proxy_htlcs > 0 and mux_proxy_clients == 0)
-          or on () (max by (job, namespace, node, what) (mux_alarm_active{name="MuxProxyAway",isolated=""}
-          or mux_alarm_active{name="MuxProxyAway"} unless on (job, namespace) mux_raft_has_quorum == 1))
+          or on (mux_cluster) label_join(max by (job, namespace, node, what) (mux_alarm_active{name="MuxProxyAway",isolated=""}
+          or mux_alarm_active{name="MuxProxyAway"} unless on (job, namespace) mux_raft_has_quorum == 1),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -376,9 +396,10 @@ groups:
 
       - alert: MuxProxyNoStandby
         expr: |
-          (mux_proxy_standbys == 0 and mux_proxy_seat_held == 1)
-          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxProxyNoStandby",isolated=""}
-          or mux_alarm_active{name="MuxProxyNoStandby"} unless on (job, namespace) mux_raft_has_quorum == 1))
+          label_replace((mux_proxy_standbys == 0 and mux_proxy_seat_held == 1)
+          or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxProxyNoStandby",isolated=""}
+          or mux_alarm_active{name="MuxProxyNoStandby"} unless on (job, namespace) mux_raft_has_quorum == 1),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -387,9 +408,10 @@ groups:
 
       - alert: MuxFirewallDegraded
         expr: |
-          (mux_firewall_degraded == 1)
-          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxFirewallDegraded",isolated=""}
-          or mux_alarm_active{name="MuxFirewallDegraded"} unless on (job, namespace) mux_raft_has_quorum == 1))
+          label_replace((mux_firewall_degraded == 1)
+          or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxFirewallDegraded",isolated=""}
+          or mux_alarm_active{name="MuxFirewallDegraded"} unless on (job, namespace) mux_raft_has_quorum == 1),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -442,9 +464,10 @@ groups:
 
       - alert: MuxJournalFailing
         expr: |
-          (max_over_time(mux_proxy_journal_failing[1m]) == 1)
-          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalFailing",isolated=""}
-          or mux_alarm_active{name="MuxJournalFailing"} unless on (job, namespace) mux_raft_has_quorum == 1))
+          label_replace((max_over_time(mux_proxy_journal_failing[1m]) == 1)
+          or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalFailing",isolated=""}
+          or mux_alarm_active{name="MuxJournalFailing"} unless on (job, namespace) mux_raft_has_quorum == 1),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -453,9 +476,10 @@ groups:
 
       - alert: MuxJournalVolatile
         expr: |
-          (mux_proxy_journal_volatile == 1)
-          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalVolatile",isolated=""}
-          or mux_alarm_active{name="MuxJournalVolatile"} unless on (job, namespace) mux_raft_has_quorum == 1))
+          label_replace((mux_proxy_journal_volatile == 1)
+          or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalVolatile",isolated=""}
+          or mux_alarm_active{name="MuxJournalVolatile"} unless on (job, namespace) mux_raft_has_quorum == 1),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -464,9 +488,10 @@ groups:
 
       - alert: MuxJournalNeedsBackup
         expr: |
-          (mux_proxy_journal_needs_backup == 1 unless mux_proxy_lnd_waiting == 1)
-          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalNeedsBackup",isolated=""}
-          or mux_alarm_active{name="MuxJournalNeedsBackup"} unless on (job, namespace) mux_raft_has_quorum == 1))
+          label_replace((mux_proxy_journal_needs_backup == 1 unless mux_proxy_lnd_waiting == 1)
+          or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalNeedsBackup",isolated=""}
+          or mux_alarm_active{name="MuxJournalNeedsBackup"} unless on (job, namespace) mux_raft_has_quorum == 1),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -475,9 +500,10 @@ groups:
 
       - alert: MuxJournalGap
         expr: |
-          (mux_proxy_journal_gaps{kind!="slot_not_held"} > 0 unless ignoring (kind) mux_proxy_lnd_waiting == 1)
-          or on () (max by (job, namespace, node) (mux_alarm_active{name="MuxJournalGap",isolated=""}
-          or mux_alarm_active{name="MuxJournalGap"} unless on (job, namespace) mux_raft_has_quorum == 1))
+          label_replace((mux_proxy_journal_gaps{kind!="slot_not_held"} > 0 unless ignoring (kind) mux_proxy_lnd_waiting == 1)
+          or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalGap",isolated=""}
+          or mux_alarm_active{name="MuxJournalGap"} unless on (job, namespace) mux_raft_has_quorum == 1),
+          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -506,15 +532,25 @@ groups:
 
       - alert: MuxGuaranteeOff
         expr: |
-          max by (job, namespace, cause) (mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint",isolated=""}
-          or mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0)
+          max by (job, namespace, cause) (mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint",cause!="level_hold",isolated=""}
+          or mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint",cause!="level_hold"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          or (max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy",cause!="level_hold"}) > 0)
           and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: a guarantee does not hold ({{ $labels.cause }}); muxcli status gives the remedy"
           runbook_url: deploy/runbooks/MuxGuaranteeOff.md
+
+      - alert: MuxFeatureLevelHeld
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxFeatureLevelHeld",isolated=""}
+          or mux_alarm_active{name="MuxFeatureLevelHeld"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 72h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the feature level has been held for 3 days; finalise the upgrade, or roll it back"
+          runbook_url: deploy/runbooks/MuxFeatureLevelHeld.md
 
       - alert: MuxReceivableLow
         expr: |
@@ -688,8 +724,8 @@ groups:
 
       - alert: MuxCriticalFinding
         expr: |
-          max by (job, namespace, name) (mux_alarm_active{severity="critical",isolated=""})
-          unless on (namespace, name) label_replace(group by (namespace, alertname) (ALERTS{severity="critical"}), "name", "$1", "alertname", "(.+)")
+          max by (job, namespace, name) (mux_alarm_active{severity="critical",isolated="",name!="MuxProxyAway"})
+          unless on (job, namespace, name) label_replace(group by (job, namespace, alertname) (ALERTS{severity="critical"}), "name", "$1", "alertname", "(.+)")
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -99,6 +99,9 @@ spec:
         - name: MUXD_MIN_RECEIVABLE_SAT
           value: {{ int64 .Values.monitoring.minReceivableSat | quote }}
         {{- end }}
+        - name: MUXD_BACKUP_SCHEDULE_FILE
+          value: /etc/mux/config/backup-schedule
+        {{- include "mux.hold.env" . | nindent 8 }}
         - name: MUXD_BOOTSTRAP_RECORDS
           value: /etc/mux/bootstrap
         {{- if $token }}

@@ -6,6 +6,8 @@ metadata:
 data:
   # The next upgrade's hook compares this value with its own, to learn whether replicas will restart.
   revision: {{ include "mux.revision" . | quote }}
+  # The replicas raise MuxBackupOld if a backup of this schedule is overdue.
+  backup-schedule: {{ ternary .Values.backup.schedule "" .Values.backup.enabled | quote }}
   {{- range $ordinal := until (int (include "mux.count" .)) }}
   {{- $of := dict "root" $ "ordinal" $ordinal }}
   {{- $identity := include "mux.identity.settings" $of }}

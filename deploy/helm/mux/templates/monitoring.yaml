@@ -37,6 +37,8 @@ spec:
           targetLabel: instance
         - targetLabel: job
           replacement: {{ .Release.Name }}-proxies
+        - targetLabel: mux_cluster
+          replacement: {{ .Release.Namespace }}/{{ .Release.Name }}
 {{- end }}
 {{- end }}
 {{- if .Values.monitoring.rules }}
@@ -55,6 +57,12 @@ spec:
   {{- $rules = replace "/ 1000 < 100000" (printf "/ 1000 < %d" (int64 .Values.monitoring.minReceivableSat)) $rules }}
   {{- end }}
   {{- $rules | nindent 2 }}
+    # Makes MuxNoQuorum fire while no replica is scraped. Your own scrape configuration may give the pods another job.
+    - name: mux-expected
+      rules:
+        - record: mux:expected_cluster
+          expr: absent(mux_raft_has_quorum{namespace="{{ .Release.Namespace }}",pod=~"{{ $name }}-[0-9]+"})
+          labels: {job: {{ .Release.Name | quote }}}
 {{- end }}
 {{- if .Values.monitoring.dashboards }}
 ---

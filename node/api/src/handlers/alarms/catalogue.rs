@@ -209,9 +209,9 @@ impl Entry {
     }
 
     /// Adds PromQL for the metrics of a proxy or a CronJob, whose alert has that object's labels. While it has a
-    /// result with the same `shared` labels, the check raises no second alert.
-    pub(super) const fn outside_query(self, shared: &'static str, query: &'static str) -> Self {
-        Self { outside_query: Some((shared, query)), ..self }
+    /// result whose label `mux_cluster` names a cluster, that cluster's check raises no second alert.
+    pub(super) const fn outside_query(self, query: &'static str) -> Self {
+        Self { outside_query: Some(("mux_cluster", query)), ..self }
     }
 
     /// Returns `None` for a name of a later version.

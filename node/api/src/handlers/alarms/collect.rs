@@ -72,7 +72,8 @@ pub(in crate::handlers) async fn add_findings(
     let mut views = context.running_links.get().map(Links::views).unwrap_or_default();
     views.sort_by(|one, other| one.alias.cmp(&other.alias));
     let nodes = join_all(views.into_iter().map(|view| probe(context, view, firewalls)));
-    let (nodes, handshakes) = tokio::join!(nodes, test_handshakes(context, reports));
+    let (nodes, handshakes, backup_interval_ms) =
+        tokio::join!(nodes, test_handshakes(context, reports), backups::schedule::interval_ms());
     overview.checked_at_ms = context.wiring.clock.wall_ms();
     add_storage(overview, reports);
     context.note_backup(overview.last_backup_ms.unwrap_or(0));
@@ -80,7 +81,7 @@ pub(in crate::handlers) async fn add_findings(
     let mut restarting = context.alarm_history.lock().restarting(&overview.replicas, now);
     restarting.extend(members.iter().filter(|member| member.leaving).map(|member| member.id));
 
-    let facts = ClusterFacts { overview, reports, nodes, restarting, handshakes };
+    let facts = ClusterFacts { overview, reports, nodes, restarting, handshakes, backup_interval_ms };
     let mut all = Vec::new();
     for check in areas::ALL.iter().flat_map(|(_, checks)| *checks) {
         if let Check::Cluster(run) = check {

@@ -77,6 +77,8 @@ pub(super) struct ClusterFacts<'a> {
     pub(super) restarting: BTreeSet<ReplicaId>,
     /// The replicas without a report to which a certificate or a clock prevents a connection.
     pub(super) handshakes: BTreeMap<ReplicaId, HandshakeFailure>,
+    /// The longest time between two scheduled backups, if it is known.
+    pub(super) backup_interval_ms: Option<u64>,
 }
 
 /// What the called replica knows about one front node.

@@ -4,10 +4,16 @@ use super::*;
 use crate::handlers::restore_gaps::describe_gap;
 use mux_raft::machine::State;
 
+pub(in crate::handlers::alarms) mod schedule;
+
 const HOUR_MS: u64 = 1_000 * HOUR;
 
 /// A day, and the time that a daily backup may take.
 const AGE_MAX_MS: u64 = 24 * HOUR_MS + HOUR_MS / 4;
+
+/// A scheduled backup is overdue after one more interval, within these limits. The upper one is its Job's deadline.
+const GRACE_MIN_MS: u64 = 2_000 * MINUTE;
+const GRACE_MAX_MS: u64 = 50_000 * MINUTE;
 
 const SCHEDULE_BACKUP: &str =
     "Take a backup with `muxcli backup save FILE`, and schedule one at least daily.";
@@ -16,11 +22,11 @@ entries! {
     // The outside query checks the chart's CronJob through kube-state-metrics. The old one is for clusters outside
     // Kubernetes, whose series have no namespace. A restart resets its metric, so it takes the maximum over one day.
     BACKUP_OLD = Entry::warning("MuxBackupOld", &[Area::Backups], SCHEDULE_BACKUP)
-        .alert(15 * MINUTE, &[], "{{ $labels.cronjob }}{job}: no backup has succeeded for a day")
+        .alert(15 * MINUTE, &[], "{{ $labels.cronjob }}{job}: a backup is overdue")
         .outside_query(
-            "namespace",
-            r#"time() - max by (namespace, cronjob) (
-            kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400"#,
+            r#"label_join(label_replace(time() - max by (namespace, cronjob) (
+            kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400,
+            "mux_cluster", "$1", "cronjob", "(.+?)(-mux)?-backup"), "mux_cluster", "/", "namespace", "mux_cluster")"#,
         )
         .old_query(
             r#"max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
@@ -59,7 +65,7 @@ pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, facts| {
         let now_ms = facts.overview.checked_at_ms;
         let since_ms = context.backup_record.get().map_or(now_ms, |record| record.since_ms);
-        Vec::from_iter(of_age(facts.overview.last_backup_ms, since_ms, now_ms))
+        Vec::from_iter(of_age(facts.overview.last_backup_ms, since_ms, now_ms, facts.backup_interval_ms))
     }),
 ];
 
@@ -69,7 +75,7 @@ pub(in crate::handlers::alarms) fn latest(reported: &[Option<u64>]) -> Option<u6
 }
 
 /// Without any backup, the age counts from `since_ms`, when the replica started to record backups.
-fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64) -> Option<Finding> {
+fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64, interval_ms: Option<u64>) -> Option<Finding> {
     let Some(backup_ms) = backup_ms else {
         let summary = "The time of the last backup is unknown, because not every replica reported it.";
         return Some(BACKUP_UNCHECKED.raise(summary.into()));
@@ -81,6 +87,17 @@ fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64) -> Option<Finding>
             age_ms / HOUR_MS
         );
         return Some(BACKUP_OLD.raise(summary));
+    }
+    if interval_ms
+        .is_some_and(|interval_ms| age_ms > interval_ms + interval_ms.clamp(GRACE_MIN_MS, GRACE_MAX_MS))
+    {
+        let summary = format!(
+            "A restore may lack recent records, because no scheduled backup has succeeded for {} minutes.",
+            age_ms / 60_000
+        );
+        let remedy =
+            "Check the pods of the backup CronJob. One that stays Pending may have lost the backup volume.";
+        return Some(BACKUP_OLD.raise(summary).remedy(remedy));
     }
     (backup_ms == 0).then(absent)
 }
@@ -117,6 +134,19 @@ mod tests {
     }
 
     #[test]
+    fn a_scheduled_backup_that_has_not_run_raises_the_alarm() {
+        for (interval, age, is_overdue) in
+            [(60, 110, false), (60, 111, true), (1, 3, false), (1, 4, true), (1_440, 1_456, true)]
+        {
+            let now_ms = HOUR_MS + age * 60_000;
+            for (backup_ms, since_ms) in [(HOUR_MS, 0), (0, HOUR_MS)] {
+                let found = of_age(Some(backup_ms), since_ms, now_ms, Some(interval * 60_000));
+                assert_eq!(found.is_some_and(|found| found.is(&BACKUP_OLD)), is_overdue, "{interval} {age}");
+            }
+        }
+    }
+
+    #[test]
     fn only_a_new_cluster_may_lack_a_recent_backup() {
         for (backup, since, name) in [
             (0, 99, "MuxBackupAbsent"),
@@ -125,7 +155,7 @@ mod tests {
             (76, 1, ""),
             (101, 1, ""),
         ] {
-            let found = of_age(Some(backup * HOUR_MS), since * HOUR_MS, 100 * HOUR_MS);
+            let found = of_age(Some(backup * HOUR_MS), since * HOUR_MS, 100 * HOUR_MS, None);
             assert_eq!(found.map(|found| found.alarm.name).unwrap_or_default(), name, "{backup} {since}");
         }
     }

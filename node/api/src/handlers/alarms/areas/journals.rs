@@ -18,25 +18,25 @@ entries! {
     JOURNAL_FAILING = Entry::warning("MuxJournalFailing", &[Area::Journals], "Correct the error in the detail line, and then take a backup.")
         .needs(&[Need::Proxy])
         .alert(2 * MINUTE, &[Label::Node], "{proxy}: the proxy cannot write its receipt journal")
-        .outside_query("", "max_over_time(mux_proxy_journal_failing[1m]) == 1");
+        .outside_query("max_over_time(mux_proxy_journal_failing[1m]) == 1");
 
     JOURNAL_VOLATILE = Entry::warning("MuxJournalVolatile", &[Area::Journals], "Put the proxy's state directory on a persistent disk.")
         .needs(&[Need::Proxy])
         .alert(10 * MINUTE, &[Label::Node], "{proxy}: the receipt journal is not on persistent storage")
-        .outside_query("", "mux_proxy_journal_volatile == 1");
+        .outside_query("mux_proxy_journal_volatile == 1");
 
     // Only the check judges the copy of the Raft log, because a proxy cannot see that another copy has what its own lacks.
     JOURNAL_NEEDS_BACKUP = Entry::warning("MuxJournalNeedsBackup", &[Area::Journals], TAKE_BACKUP)
         .needs(&[Need::Proxy])
         .alert(MINUTE, &[Label::Node], "{proxy}: take a backup, because the journal will soon lack data that a restore needs")
-        .outside_query("", "mux_proxy_journal_needs_backup == 1 unless mux_proxy_lnd_waiting == 1");
+        .outside_query("mux_proxy_journal_needs_backup == 1 unless mux_proxy_lnd_waiting == 1");
 
     // slot_not_held matters only if the replicas can bypass the proxy, which only the check knows. No replica can close a
     // gap at the proxy of a standby LND, or tell it about a backup.
     JOURNAL_GAP = Entry::warning("MuxJournalGap", &[Area::Journals], TAKE_BACKUP)
         .needs(&[Need::Proxy])
         .alert(15 * MINUTE, &[Label::Node], "{proxy}: the receipt journal has a gap{{ with $labels.kind }} ({{ . }}){{ end }}; take a backup")
-        .outside_query("", r#"mux_proxy_journal_gaps{kind!="slot_not_held"} > 0 unless ignoring (kind) mux_proxy_lnd_waiting == 1"#);
+        .outside_query(r#"mux_proxy_journal_gaps{kind!="slot_not_held"} > 0 unless ignoring (kind) mux_proxy_lnd_waiting == 1"#);
 
     // The query also covers a restored cluster whose takeover of a proxy does not finish.
     CLUSTER_FENCED = Entry::critical(

@@ -9,9 +9,9 @@ use muxd_common::input::shown;
 use muxd_replica::link::{FenceView, Links};
 
 entries! {
-    // A proxy does not know that its node is disabled, and its metrics share no label with the replicas'. The query
-    // therefore excuses as many proxies as there are nodes in maintenance. The check covers each cluster's other nodes.
-    // It also excuses the proxy of a standby LND, as long as any proxy has its node.
+    // A proxy does not know that its node is disabled, or what its alias is. The query therefore excuses as many proxies
+    // as their cluster has nodes in maintenance, and the check covers the other nodes. A proxy needs no `mux_cluster` for
+    // this if there is only one cluster. The query also excuses the proxy of a standby LND while another has its node.
     PROXY_AWAY = Entry::critical("MuxProxyAway", &[Area::Proxies], START_NODE)
         .needs(&[Need::Proxy])
         .alert(
@@ -20,18 +20,20 @@ entries! {
             "{proxy}: HTLCs are failing or waiting because the proxy is disconnected from {{ or $labels.client $labels.what }}",
         )
         .outside_query(
-            "",
             r#"label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
-            unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on () mux_proxy_seat_held == 1)
-            unless on () (count(mux_proxy_seat_held == 0 unless mux_proxy_lnd_waiting == 1) or vector(0))
-            <= count(group by (job, namespace, node) (mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}))
+            unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on (job, namespace, mux_cluster) mux_proxy_seat_held == 1)
+            unless on (mux_cluster) sum by (mux_cluster) (mux_proxy_seat_held == bool 0 unless mux_proxy_lnd_waiting == 1 or 0 * mux_proxy_seat_held)
+            <= count by (mux_cluster) (group by (mux_cluster, node) (
+            label_join(mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}, "mux_cluster", "/", "namespace", "job")
+            or mux_alarm_active{name="MuxNodeInMaintenance",cause="behind_proxy",isolated=""}
+            unless on () count(group by (job, namespace) (mux_ready or ALERTS{alertname="MuxNoQuorum"})) > 1))
             or mux_proxy_htlcs > 0 and mux_proxy_clients == 0"#,
         );
 
     PROXY_NO_STANDBY = Entry::warning("MuxProxyNoStandby", &[Area::Proxies], "Correct the error that the standby reports in the proxy's log output.")
         .needs(&[Need::Proxy])
         .alert(10 * MINUTE, &[Label::Node], "{proxy}: the proxy has no standby, so a crash would fail payments")
-        .outside_query("", "mux_proxy_standbys == 0 and mux_proxy_seat_held == 1");
+        .outside_query("mux_proxy_standbys == 0 and mux_proxy_seat_held == 1");
 
     FIREWALL_DEGRADED = Entry::warning(
         "MuxFirewallDegraded",
@@ -40,7 +42,7 @@ entries! {
     )
     .needs(&[Need::Proxy])
     .alert(10 * MINUTE, &[Label::Node], "{proxy}: the firewall cannot apply its rules, or cannot keep them across a restart")
-    .outside_query("", "mux_firewall_degraded == 1");
+    .outside_query("mux_firewall_degraded == 1");
 
     // mux_firewall_forwards_total counts resumed forwards, which include those that the firewall would have rejected.
     // Rejections by the mode `block` are intended, so they are not counted.

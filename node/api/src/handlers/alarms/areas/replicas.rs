@@ -9,12 +9,16 @@ use mux_raft::machine::State;
 use mux_raft::suspension::AWAITS_PROXIES;
 
 entries! {
-    // The query's second clause fires if replicas reported metrics within the last hour, but none does now.
+    // The query also fires while a cluster that should exist reports no metrics. The alert keeps itself firing while the
+    // cluster's targets are down. The chart records mux:expected_cluster, because the targets of deleted pods vanish.
     NO_QUORUM = Entry::critical("MuxNoQuorum", &[Area::Replicas], "Start the stopped replicas, or repair the network between them.")
         .alert(30, &[], "{job}: the cluster has no quorum and cannot accept new payments")
         .query(
-            "max by (job, namespace) (mux_raft_has_quorum) == 0
-            or group by (job, namespace) (last_over_time(mux_raft_has_quorum[1h])) unless group by (job, namespace) (mux_raft_has_quorum)",
+            r#"max by (job, namespace) (mux_raft_has_quorum) == 0
+            or (group by (job, namespace) (mux:expected_cluster or up{job="mux"} or last_over_time(mux_raft_has_quorum[1h])
+            or last_over_time(ALERTS{alertname="MuxNoQuorum"}[1h]) and on (job, namespace) up == 0)
+            or on () label_replace(absent(mux_raft_has_quorum), "job", "mux", "", ""))
+            unless on (job, namespace) mux_raft_has_quorum"#,
         );
 
     // Older versions do not report mux_raft_members. For them, the query counts the peers of a replica and adds one.

@@ -8,6 +8,7 @@ const HEAD: &str = "\
 #
 # `critical` means that payments are failing or funds are at risk now. `warning` needs a response on the same day.
 # The labels `job` and `namespace` (if present) identify a cluster, so all replicas of one cluster must have the same values.
+# A proxy's label `mux_cluster` names its cluster as NAMESPACE/JOB. Without it, the proxy and the replicas may both report a fault.
 # The `instance` label names a replica. Rules map a `peer` id to it through mux_replica_info, and keep the id if that is missing.
 # What an `isolated` replica reports about the cluster counts only if no replica has a quorum.
 # A clause with `mux_ready unless mux_alarm_checks_total` applies only while a replica runs a version before 0.9.0.
@@ -51,7 +52,11 @@ fn expression(entry: &Entry) -> String {
     ];
     let all = clauses.into_iter().flatten().collect::<Vec<_>>().join("\nor ");
     match entry.outside_query {
-        Some((shared, query)) => format!("({query})\nor on ({shared}) ({all})"),
+        Some((shared, query)) => format!(
+            r#"label_replace(({query})
+            or on ({shared}) label_join({all},
+            "{shared}", "/", "namespace", "job"), "{shared}", "", "", "")"#
+        ),
         None => all,
     }
 }
