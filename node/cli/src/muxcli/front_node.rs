@@ -232,6 +232,7 @@ fn row(node: &FrontNodeInfo, is_stale: bool) -> Vec<String> {
         (true, _) => "configuration",
         (false, false) => "log",
         (false, true) if node.left_configuration => "no replica",
+        (false, true) if node.disabled => "-",
         (false, true) => "other replicas",
     };
     vec![

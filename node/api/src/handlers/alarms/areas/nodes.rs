@@ -49,8 +49,8 @@ entries! {
     NODE_LEFT = Entry::warning(
         "MuxNodeLeftConfiguration",
         &[Area::Nodes],
-        "Add the node to the chart's values or to every replica's configuration again, or remove it for good with \
-         `muxcli front-node remove`.",
+        "Add the node to the chart's values or to every replica's configuration again, and run `muxcli front-node enable` if \
+         it stays disabled. Or remove it for good with `muxcli front-node remove`.",
     )
     .needs(&[Need::Quorum, Need::Reports])
     .alert(MINUTE, &[Label::Node], "{job}: front node {node} has left the configuration; add it again, or remove it");
