@@ -76,7 +76,7 @@ class Stack:
         self.raft, self.api, self.metrics = ([next(free) for _ in REPLICAS] for _ in range(3))
         self.lnd = {alias: next(free) for alias in ("alice", "bob")}
         self.control = {alias: next(free) for alias in self.lnd}
-        self.proxy, self.proxy_metrics, self.prometheus = free
+        self.proxy, self.proxy_metrics, self.prometheus = (next(free) for _ in range(3))
 
     def start(self, name: str, *command: str | Path) -> None:
         """Starts a process, or restarts it if no command is given."""
