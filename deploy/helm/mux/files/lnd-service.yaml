@@ -2,5 +2,7 @@
 #
 #   kubectl patch service lnd --patch-file lnd-service.yaml
 spec:
+  # A pod is not ready while one of its proxies restarts, although LND and the other proxy still serve.
+  publishNotReadyAddresses: true
   ports:
     - {name: mux, port: 10019, targetPort: 10019}
