@@ -117,15 +117,16 @@ jobs:
   resources: {}
 
 serviceAccount:
-  # If true, the upgrade hooks use the account "default", because they can run before this one exists.
+  # If true, the upgrade hooks use the account "default" and one with the suffix -hooks, because they can run before this one exists.
   create: true
   # Defaults to the name of the StatefulSet, or to "default" if create is false.
   name: ""
   annotations: {}
-  # Whether the replicas call the Kubernetes API. They use it to learn their zones and to record the bootstrap.
+  # Whether the replicas call the Kubernetes API to learn their zones and to record the bootstrap and the feature level, and an
+  # upgrade's hook calls it to learn whether a pod is ready.
   automountToken: true
 rbac:
-  # Whether to create the Role for those calls: list EndpointSlices, and patch the ConfigMap that records the bootstrap.
+  # Whether to create the Roles for those calls: list EndpointSlices, and patch the ConfigMap that records the bootstrap.
   create: true
 
 # The security context of every pod. Set a key to null to remove it, as OpenShift requires for the ids.
@@ -150,10 +151,15 @@ scheduling:
   tolerations: []
   priorityClassName: ""
 
+# The highest feature level to which the cluster may rise, at least 13. Set it to the current level when you upgrade, so that you
+# can roll back, and remove it to finalize the upgrade. A change restarts the replicas.
+featureLevelHold: null
+
 rollout:
-  # Whether an upgrade first validates the configuration with the new image.
+  # Whether an upgrade or rollback first validates the configuration and the cluster's feature level with the new image.
   checkConfig: true
-  # Whether an upgrade may restart replicas although the cluster then loses its quorum, because another replica is down.
+  # Whether an upgrade may restart replicas although the cluster then loses its quorum, because another replica is down, or
+  # although its hook cannot reach the cluster.
   allowWithoutSpare: false
   # Whether a scale-down may leave a majority of the replicas in one zone.
   allowZoneMajority: false
@@ -173,6 +179,7 @@ extraVolumes: []
 extraVolumeMounts: []
 
 networkPolicy:
+  # Whether every pod of the release gets a NetworkPolicy, with which it also works in a namespace that denies all by default.
   enabled: true
   # NetworkPolicy peers that may call the API (apiFrom) and scrape the metrics (metricsFrom). An empty list allows only the pods
   # in this namespace, which excludes a Prometheus in another namespace.
@@ -190,6 +197,9 @@ networkPolicy:
   # An empty list of peers allows these ports at any address.
   kubernetesApiPorts: [443, 6443]
   kubernetesApiTo: []
+  # NetworkPolicy egress rules with which backups and restores reach a remote backup.repository, such as [{ports: [{port: 443}]}].
+  # An empty list allows them all egress.
+  backupEgress: []
 
 lndProxy:
   # Whether to generate a patch that adds two `muxd proxy` containers (active and standby) with this release's image to an LND

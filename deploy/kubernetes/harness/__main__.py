@@ -24,6 +24,7 @@ def parse_arguments() -> argparse.Namespace:
         if name != "down":
             command.add_argument("--programs", type=Path, required=True, metavar="DIR", help="directory with muxd and demo")
             command.add_argument("--previous-muxd", type=Path, metavar="FILE", help="muxd of version 0.6.0")
+            command.add_argument("--rollback-muxd", type=Path, metavar="FILE", help="muxd of version 0.9.0")
             command.add_argument("--image", default=images.LOCAL_IMAGE, metavar="REPOSITORY:TAG", help="name of the image")
     return parser.parse_args()
 
@@ -35,7 +36,8 @@ def main() -> None:
     if arguments.command == "down":
         cluster.stop()
         return
-    sources = images.Images(arguments.image), arguments.programs, arguments.previous_muxd
+    releases = {"0.6.0": arguments.previous_muxd, "0.9.0": arguments.rollback_muxd}
+    sources = images.Images(arguments.image), arguments.programs, releases
     if arguments.command == "build-images":
         print(*images.build(*sources, arguments.directory), sep="\n")
     elif arguments.command == "load-images":

@@ -6,6 +6,7 @@ import platform
 import shutil
 import tarfile
 import tempfile
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,9 +29,8 @@ class Images:
         """The same muxd under another tag, as the target of upgrades."""
         return f"{self.current}-next"
 
-    @property
-    def previous(self) -> str:
-        return f"{self.current}-0.6.0"
+    def released(self, version: str) -> str:
+        return f"{self.current}-{version}"
 
     @property
     def tools(self) -> str:
@@ -44,12 +44,12 @@ def image_values(image: str) -> dict[str, str]:
     return {"repository": repository, "tag": tag}
 
 
-def build(images: Images, programs: Path, previous_muxd: Path | None, output: Path) -> list[Path]:
-    """Writes the archives into `output`, in the format of `docker save`."""
+def build(images: Images, programs: Path, releases: Mapping[str, Path | None], output: Path) -> list[Path]:
+    """Writes the archives into `output`, in the format of `docker save`. `releases` has the muxd of earlier versions."""
     require("strip", "busybox", "restic", str(programs / "muxd"), str(programs / "demo"))
     output.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="mux-images-") as scratch:
-        current, tools, previous = (Path(scratch) / name for name in ("current", "tools", "previous"))
+        current, tools = Path(scratch) / "current", Path(scratch) / "tools"
         run(DEPLOY / "image/lay-out", programs, current)
         run(DEPLOY / "image/lay-out", programs, tools, "demo")
         _add_busybox(tools)
@@ -58,9 +58,11 @@ def build(images: Images, programs: Path, previous_muxd: Path | None, output: Pa
             _archive(current, [images.current, images.next], MUXD, output / "mux.tar"),
             _archive(tools, [images.tools], [], output / "tools.tar"),
         ]
-        if previous_muxd:
-            run(DEPLOY / "image/lay-out", previous_muxd.parent, previous)
-            archives.append(_archive(previous, [images.previous], MUXD, output / "previous.tar"))
+        for version, muxd in releases.items():
+            if muxd:
+                root = Path(scratch) / version.replace(".", "-")
+                run(DEPLOY / "image/lay-out", muxd.parent, root)
+                archives.append(_archive(root, [images.released(version)], MUXD, output / f"{version}.tar"))
         return archives
 
 

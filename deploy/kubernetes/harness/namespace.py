@@ -41,7 +41,7 @@ class Namespace:
                 toolbox = tool_pods.pod(self.settings, "toolbox", ["sleep", "86400"])
                 self.kubectl.apply(toolbox, *(manifest for alias in LNDS for manifest in tool_pods.lnd(self.settings, alias)))
                 self.wait_ready("toolbox", *(f"{alias}-0" for alias in LNDS))
-            self.front_nodes = [self._register(alias) for alias in LNDS]
+            self.front_nodes = [self.register(alias) for alias in LNDS]
             yield self
         finally:
             self.kubectl("delete", "namespace", self.name, "--ignore-not-found", f"--wait={self.settings.local is None}")
@@ -149,7 +149,8 @@ class Namespace:
     def _in_toolbox(self, *command: str) -> str:
         return self.lnd_namespace.kubectl("exec", "toolbox", "--", *command)
 
-    def _register(self, alias: str) -> Manifest:
+    def register(self, alias: str) -> Manifest:
+        """Creates the Secret of a running node, and returns its entry for `frontNodes`."""
         files = {"mux.macaroon": self.lnd_file(alias, "admin.macaroon"), "tls.cert": self.lnd_file(alias, "tls.cert")}
         self.kubectl.apply(secret(f"lnd-{alias}", files))
         pubkey = json.loads(self.lnd_file(alias, "ready.json"))["identity_pubkey"]

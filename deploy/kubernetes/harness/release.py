@@ -3,7 +3,7 @@
 import contextlib
 import json
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import yaml
@@ -47,16 +47,19 @@ class Release:
             self.wait_healthy()
 
     def refused_upgrade(self, *overrides: str) -> str:
-        """Checks that an upgrade fails without touching the pods, and returns the output of Helm and of its hooks."""
+        return self.refused("upgrade", *self.chart_arguments(*overrides))
+
+    def refused(self, *arguments: Argument) -> str:
+        """Checks that an upgrade or rollback fails without touching the pods, and returns the output of Helm and its hooks."""
         before = self.stateful_set()["spec"], self.incarnations()
         try:
-            self.upgrade(once=overrides, wait=False)
+            self.helm(*arguments)
         except CommandError as error:
             output = error.output
         else:
-            raise AssertionError(f"the upgrade with {overrides} was accepted")
+            raise AssertionError(f"Helm accepted {arguments}")
         if (self.stateful_set()["spec"], self.incarnations()) != before:
-            raise AssertionError(f"the upgrade failed, but changed the StatefulSet or restarted a pod: {output}")
+            raise AssertionError(f"Helm failed, but changed the StatefulSet or restarted a pod: {output}")
         # Helm before 3.18 does not print the output of a failed hook.
         for hook in ("check", "members"):
             with contextlib.suppress(CommandError):
@@ -92,6 +95,18 @@ class Release:
         """Stops or starts pods without changing the membership, so the cluster sees stopped replicas as failed."""
         self.kubectl("scale", "statefulset", self.name, f"--replicas={count}")
         until(f"{count} replica pods exist", lambda: len(self.pods()) == count)
+
+    @contextlib.contextmanager
+    def pending_replica(self, pod: str) -> Iterator[None]:
+        """Drains one pod from its node. Its local volume keeps it from moving to another node."""
+        node = self.pods()[pod]["spec"]["nodeName"]
+        self.kubectl("cordon", node)
+        try:
+            self.kubectl("delete", "pod", pod, "--grace-period=5")
+            until(f"{pod} is Pending", lambda: self.kubectl.get("pod", pod)["status"]["phase"] == "Pending")
+            yield
+        finally:
+            self.kubectl("uncordon", node)
 
     def replace_volume(self, ordinal: int) -> None:
         self.kubectl("delete", "pvc", f"data-{self.name}-{ordinal}", "--wait=false")

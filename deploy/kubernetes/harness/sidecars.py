@@ -25,9 +25,14 @@ def install_with_sidecars(release: Release) -> None:
         node["endpoints"] = [endpoint.replace(":10009", ":10019") for endpoint in node["endpoints"]]
     release.install("lndProxy.enabled=true", f"lndProxy.runAsUser={USER}", wait=False)
     kubectl.apply(secret("mux-proxy", {"proxy.toml": PROXY_TOML}))
+    update_sidecars(release)
+
+
+def update_sidecars(release: Release) -> None:
+    """Restarts LND's pods with proxies of the release's image."""
     _patch(release, "statefulset", "patch.yaml")
     for alias in LNDS:
-        kubectl("rollout", "status", f"statefulset/{alias}", "--timeout=3m")
+        release.namespace.lnd_namespace.kubectl("rollout", "status", f"statefulset/{alias}", "--timeout=3m")
     release.wait_rollout()
 
 

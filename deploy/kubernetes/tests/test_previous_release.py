@@ -23,7 +23,7 @@ def old_release(previous, settings, namespace):
     namespace.init_cluster(muxd)
     release = Release(namespace)
     release.chart = chart
-    release.values["image"] = image_values(settings.images.previous)
+    release.values["image"] = image_values(settings.images.released("0.6.0"))
     release.values["cluster"]["zones"] = ["zone-a", "zone-b", "zone-c"]
     release.values["config"] = {"links": {"rescue": True}}
     release.install()
@@ -40,7 +40,7 @@ def test_new_chart_with_the_old_image_and_roll_back_to_the_old_chart(old_release
         # This deletes the Services of the new addresses while the replicas still use them.
         release.helm("rollback", release.name)
         release.wait_healthy()
-    assert {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()} == {settings.images.previous}
+    assert {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()} == {settings.images.released("0.6.0")}
 
 
 def test_upgrade_with_the_old_values_and_roll_back_a_later_change(old_release, settings):

@@ -1,10 +1,10 @@
 """Rolling upgrades, and the checks that protect the quorum from them."""
 
-import contextlib
 import time
 
 import pytest
 
+from harness import tool_pods
 from harness.commands import CommandError, until
 from harness.kubectl import is_ready
 from harness.payments import payments
@@ -80,22 +80,9 @@ def test_partitioned_change_reaches_only_the_last_pod(release):
     assert {name for name in before if before[name] != after[name]} == {"mux-2"}
 
 
-@contextlib.contextmanager
-def pending_replica(release, pod):
-    """Drains one pod from its node. Its local volume keeps it from moving to another node."""
-    node = release.pods()[pod]["spec"]["nodeName"]
-    release.kubectl("cordon", node)
-    try:
-        release.kubectl("delete", "pod", pod)
-        until(f"{pod} is Pending", lambda: release.kubectl.get("pod", pod)["status"]["phase"] == "Pending")
-        yield
-    finally:
-        release.kubectl("uncordon", node)
-
-
 def test_rollout_is_refused_when_no_replica_can_be_spared(local_cluster, release):
     image = release.other_image()
-    with pending_replica(release, "mux-0"):
+    with release.pending_replica("mux-0"):
         with payments(release):
             assert "cannot be spared" in release.refused_upgrade(image)
             before = release.incarnations()
@@ -106,3 +93,30 @@ def test_rollout_is_refused_when_no_replica_can_be_spared(local_cluster, release
     release.wait_healthy()
     assert release.other_image() != image
     release.pay_invoice()
+
+
+def test_front_node_that_a_rollback_takes_out_of_the_values_is_disabled(new_release):
+    release, namespace = new_release, new_release.namespace
+    namespace.kubectl.apply(*tool_pods.lnd(namespace.settings, "carol"))
+    release.install()
+    namespace.wait_ready("carol-0")
+    release.values["frontNodes"] = [*release.values["frontNodes"], namespace.register("carol")]
+    release.upgrade()
+
+    def nodes():
+        return {node["alias"]: node for node in release.muxcli("front-node", "list")["front_nodes"]}
+
+    until("carol is healthy", lambda: nodes().get("carol", {}).get("healthy"))
+    release.pay_invoice(["carol"])
+    with payments(release):
+        release.helm("rollback", release.name)
+        release.wait_healthy(down=["carol"])
+        until("carol is disabled", lambda: nodes()["carol"]["disabled"])
+    assert [alias for alias, node in nodes().items() if node["disabled"]] == ["carol"]
+    release.test()
+
+    def alarms():
+        metrics = namespace.metrics("mux-0")
+        return " ".join(series for series, value in metrics.items() if series.startswith("mux_alarm_active") and value)
+
+    until("the alarm names the cause", lambda: "MuxNodeLeftConfiguration" in alarms() and "MuxNoStream" not in alarms())

@@ -54,6 +54,8 @@ mod status;
 mod watch;
 mod webhook;
 
+pub(crate) use rollout::check_feature_level;
+
 pub use args::Cli;
 pub use failure::Failure;
 pub use muxd_common::input::amount::{format_amount, parse_amount};

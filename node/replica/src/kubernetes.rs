@@ -11,6 +11,7 @@ pub use bootstrap_record::BootstrapRecord;
 pub use spare::await_spare;
 
 use crate::zones::Zones;
+use anyhow::Context as _;
 use client::ApiClient;
 use mux_raft::consensus::RaftStatus;
 use muxd_common::task;
@@ -62,15 +63,37 @@ pub fn spawn(
     })))
 }
 
-/// Polls the EndpointSlices of the headless Service. Unlike Nodes, a namespaced Role can read them.
-async fn follow_zones(api: &ApiClient, statefulset: &str, zones: &Zones) {
+/// Lists the EndpointSlices of the headless Service. Unlike Nodes, a namespaced Role can read them.
+async fn endpoint_slices(api: &ApiClient, statefulset: &str) -> anyhow::Result<Value> {
     // With resourceVersion=0, the API server answers from its cache.
     let query = format!(
         "endpointslices?resourceVersion=0&labelSelector=kubernetes.io/service-name%3D{statefulset}-replicas"
     );
+    api.get("apis/discovery.k8s.io/v1", &query).await
+}
+
+/// Returns the number of ready pods of `statefulset`.
+///
+/// # Errors
+/// If this pod cannot read the EndpointSlices of the headless Service.
+#[doc(hidden)]
+pub async fn ready_pods(statefulset: &str) -> anyhow::Result<usize> {
+    let slices = endpoint_slices(&ApiClient::in_pod()?, statefulset).await?;
+    count_ready(&slices).with_context(|| format!("the Service {statefulset}-replicas does not exist"))
+}
+
+/// Returns `None` without a slice, because a Service has one even if it has no pods.
+fn count_ready(slices: &Value) -> Option<usize> {
+    let slices = slices["items"].as_array().filter(|slices| !slices.is_empty())?;
+    let endpoints = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).flatten();
+    // The Service publishes every pod as `ready`, so only `serving` shows the pod's own condition.
+    Some(endpoints.filter(|pod| pod["conditions"]["serving"] != false).count())
+}
+
+async fn follow_zones(api: &ApiClient, statefulset: &str, zones: &Zones) {
     let mut failures = FailureLog::default();
     loop {
-        let slices = api.get("apis/discovery.k8s.io/v1", &query).await;
+        let slices = endpoint_slices(api, statefulset).await;
         if let Some(slices) = failures.check(slices, "cannot learn the replicas' zones") {
             zones.learn(zones_by_host(&slices, statefulset));
         }
@@ -120,6 +143,14 @@ mod tests {
         {
             assert_eq!(ordinal_of(other, "mux"), None, "{other}");
         }
+    }
+
+    #[test]
+    fn only_serving_pods_of_an_existing_service_count_as_ready() {
+        let pods = [true, false].map(|serving| json!({"conditions": {"ready": true, "serving": serving}}));
+        assert_eq!(count_ready(&json!({"items": [{"endpoints": pods}]})), Some(1));
+        assert_eq!(count_ready(&json!({"items": [{"endpoints": null}]})), Some(0));
+        assert_eq!(count_ready(&json!({"items": []})), None);
     }
 
     #[test]

@@ -171,6 +171,14 @@ cltv_delta: {{ .cltvDelta | default 80 | int64 }}
 {{- toYaml $env }}
 {{- end }}
 
+{{- /* Not a MUX__ variable, because 0.9.0 must start with it. */}}
+{{- define "mux.hold.env" -}}
+{{- with .Values.featureLevelHold -}}
+- name: MUXD_FEATURE_LEVEL_HOLD
+  value: {{ int . | quote }}
+{{- end }}
+{{- end }}
+
 {{- /* Renders settings as a TOML document, with one line per section. */}}
 {{- define "mux.toml" -}}
 {{- $lines := list }}

@@ -30,6 +30,10 @@ parentheses, which tolerate a missing parent.
 {{- $account.name | default (ternary (include "mux.fullname" .) "default" (dig "create" true $account)) }}
 {{- end }}
 
+{{- define "mux.hook.serviceAccount" -}}
+{{- ternary (print (include "mux.fullname" .) "-hooks") (include "mux.serviceAccount" .) (dig "create" true (.Values.serviceAccount | default dict)) }}
+{{- end }}
+
 {{- define "mux.pod" -}}
 {{ include "mux.fullname" .root }}-{{ .ordinal }}
 {{- end }}

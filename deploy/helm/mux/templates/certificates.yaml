@@ -14,6 +14,7 @@ spec:
     - {{ $service }}
     - {{ $service }}.{{ .Release.Namespace }}
     - {{ $service }}.{{ .Release.Namespace }}.svc
+    - {{ $name }}-replicas.{{ .Release.Namespace }}.svc
     {{- range .Values.certManager.dnsNames }}
     - {{ . }}
     {{- end }}

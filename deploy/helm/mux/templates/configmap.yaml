@@ -8,6 +8,10 @@ data:
   revision: {{ include "mux.revision" . | quote }}
   # The replicas raise MuxBackupOld if a backup of this schedule is overdue.
   backup-schedule: {{ ternary .Values.backup.schedule "" .Values.backup.enabled | quote }}
+  {{- if .Values.restore.enabled }}
+  # Tells that hook that no replica runs.
+  restoring: "true"
+  {{- end }}
   {{- range $ordinal := until (int (include "mux.count" .)) }}
   {{- $of := dict "root" $ "ordinal" $ordinal }}
   {{- $identity := include "mux.identity.settings" $of }}
@@ -20,6 +24,7 @@ data:
   {{- end }}
 ---
 # The replicas add a key when their cluster is bootstrapped. Replicas with empty volumes then refuse to bootstrap it again.
+# From level 14 on, they also record the feature level here, for the hook that validates an image.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -5,13 +5,14 @@
 {{- /* `helm upgrade` replaces a hook's Job. `kubectl apply` cannot, because a Job is immutable, so it needs a new name. */}}
 {{- $suffix := ternary "" (print "-" (randAlphaNum 5 | lower)) .Release.IsUpgrade }}
 {{- if dig "checkConfig" true $rollout }}
-# Validates the new configuration with the new image. If it is invalid, the upgrade fails without changing anything.
+# Validates the new configuration with the new image. If it is invalid, or the image does not support the cluster's feature
+# level, the upgrade or rollback fails without changing anything.
 apiVersion: batch/v1
 kind: Job
 metadata:
   {{- include "mux.metadata" (list . (print $name "-check" $suffix)) | nindent 2 }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed,hook-succeeded
@@ -44,6 +45,15 @@ spec:
             # A missing file is an error, unless the Secrets may not exist yet or this pod lacks the replicas' extra volumes.
             - name: MUXD_CHECK_BEFORE_DEPLOYMENT
               value: {{ or (not .Release.IsUpgrade) .Values.extraVolumeMounts (.Values.config.security).seed_command | empty | not | quote }}
+            # Read when the pod starts, because a rollback does not render the chart. It is absent up to level 13. Images before
+            # 0.10.0 know no higher level, and fail because they take this variable for an unknown setting.
+            - name: MUX__IMAGE_MUST_SUPPORT_FEATURE_LEVEL
+              valueFrom:
+                configMapKeyRef:
+                  name: {{ $name }}-bootstrap
+                  key: feature-level
+                  optional: true
+            {{- include "mux.hold.env" . | nindent 12 }}
             {{- include "mux.settings.env" . | nindent 12 }}
             {{- range .Values.extraEnv }}
             {{- if hasPrefix "MUX__" .name }}
@@ -96,7 +106,13 @@ spec:
       labels:
         {{- include "mux.podLabels" (list . "members") | nindent 8 }}
     spec:
-      {{- include "mux.hook.podSpec" . | nindent 6 }}
+      {{- /* The token lets the hook learn whether a replica's pod is ready, if it reaches none. */}}
+      {{- $token := dig "automountToken" true (.Values.serviceAccount | default dict) }}
+      {{- $spec := include "mux.hook.podSpec" . | fromYaml }}
+      {{- if $token }}
+      {{- $_ := set $spec "serviceAccountName" (include "mux.hook.serviceAccount" .) }}
+      {{- end }}
+      {{- set $spec "automountServiceAccountToken" $token | toYaml | nindent 6 }}
       containers:
         - name: members
           {{- include "mux.job.muxd" . | nindent 10 }}
@@ -112,6 +128,8 @@ spec:
             {{- include "mux.client.env" . | nindent 12 }}
             - name: MUXCLI_STATEFULSET
               value: {{ $name }}
+            - name: MUXCLI_UNREADY_RPC
+              value: {{ $name }}-replicas.{{ .Release.Namespace }}.svc:10009
             - name: MUXCLI_REVISION
               value: {{ include "mux.revision" . | quote }}
             - name: MUXCLI_PARTITION

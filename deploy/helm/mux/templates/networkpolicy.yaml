@@ -1,28 +1,5 @@
 {{- $name := include "mux.fullname" . }}
 {{- if .Values.networkPolicy.enabled }}
-{{- /* Always allow LND's default port, for nodes that are added with `muxcli front-node add`. */}}
-{{- $ports := dict "10009" true }}
-{{- range .Values.networkPolicy.lndPorts }}
-{{- $_ := set $ports (toString .) true }}
-{{- end }}
-{{- range .Values.networkPolicy.webhookPorts }}
-{{- $_ := set $ports (toString .) true }}
-{{- end }}
-{{- range .Values.frontNodes }}
-{{- /* The chart cannot read the address in a join file, so it allows the proxy's default port. */}}
-{{- if .joinSecret }}
-{{- $_ := set $ports "10019" true }}
-{{- end }}
-{{- range .endpoints }}
-{{- /* Match only addresses with a port. The last group of an IPv6 address without brackets is not a port. */}}
-{{- if regexMatch "^([a-z]+://)?(\\[.*\\]|[^:]*):[0-9]+/?$" . }}
-{{- $_ := set $ports (regexFind "[0-9]+$" (trimSuffix "/" .)) true }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- with ((.Values.config.telemetry | default dict).otlp | default dict).endpoint }}
-{{- $_ := set $ports (regexFind "[0-9]+$" (trimSuffix "/" .)) true }}
-{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -64,27 +41,45 @@ spec:
     - to: *replicas
       ports:
         - port: 7401
-    - ports:
-        - port: 53
-          protocol: UDP
-        - port: 53
-          protocol: TCP
-    {{- if dig "automountToken" true (.Values.serviceAccount | default dict) }}
-    # The Kubernetes API server. Policies apply after a Service's port is translated, so its own port must be listed too.
-    - ports:
-        {{- range .Values.networkPolicy.kubernetesApiPorts | default (list 443 6443) }}
-        - port: {{ . }}
-        {{- end }}
-      {{- with .Values.networkPolicy.kubernetesApiTo }}
-      to:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+    {{- include "mux.egress.dns" . | nindent 4 }}
+    {{- include "mux.egress.kubernetes" . | nindent 4 }}
+    {{- include "mux.egress.external" . | nindent 4 }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "mux.metadata" (list . (print $name "-test")) | nindent 2 }}
+spec:
+  {{- include "mux.policy.job" (list . "test") | nindent 2 }}
+  egress:
+    {{- include "mux.egress.client" . | nindent 4 }}
+{{- if .Values.backup.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "mux.metadata" (list . (print $name "-backup")) | nindent 2 }}
+spec:
+  {{- include "mux.policy.job" (list . "backup" "backup-volume") | nindent 2 }}
+  egress:
+    {{- include "mux.egress.client" . | nindent 4 }}
+    {{- include "mux.egress.repository" . | nindent 4 }}
+{{- end }}
+{{- if or .Values.restore.enabled .Values.restore.dryRun }}
+---
+# A restore reads the proxies' journals, and may run the seed command.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "mux.metadata" (list . (print $name "-restore")) | nindent 2 }}
+spec:
+  {{- include "mux.policy.job" (list . "restore") | nindent 2 }}
+  egress:
+    {{- include "mux.egress.dns" . | nindent 4 }}
+    {{- include "mux.egress.kubernetes" . | nindent 4 }}
+    {{- include "mux.egress.external" . | nindent 4 }}
+    {{- if not .Values.restore.fromClaim }}
+    {{- include "mux.egress.repository" . | nindent 4 }}
     {{- end }}
-    {{- with keys $ports | sortAlpha }}
-    # LND nodes, webhook receivers and the trace collector, at any address.
-    - ports:
-        {{- range . }}
-        - port: {{ . }}
-        {{- end }}
-    {{- end }}
+{{- end }}
 {{- end }}

@@ -4,10 +4,11 @@ import contextlib
 import ctypes
 import os
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -48,7 +49,7 @@ class LocalCluster:
         self.kubectl = Kubectl(self.kubeconfig, directory / "cache")
         self._keeper: subprocess.Popen[bytes] | None = None
 
-    def start(self, names: images.Images, programs: Path, previous_muxd: Path | None, detach: bool = False) -> None:
+    def start(self, names: images.Images, programs: Path, releases: Mapping[str, Path | None], detach: bool = False) -> None:
         """Starts the cluster and loads the images. Without `detach`, the cluster stops when this process exits."""
         check_prerequisites()
         self.directory.mkdir(mode=0o700)
@@ -61,7 +62,7 @@ class LocalCluster:
             start_new_session=True,
         )
         try:
-            archives = [images.build_pause(self.directory), *images.build(names, programs, previous_muxd, self.directory)]
+            archives = [images.build_pause(self.directory), *images.build(names, programs, releases, self.directory)]
             until("all nodes are ready", self._nodes_ready, 240)
             self._import(archives)
             self.kubectl.apply(*(_definition(kind, group) for kind, group in CUSTOM_KINDS.items()))
@@ -84,8 +85,8 @@ class LocalCluster:
         os.kill(pid, signal.SIGTERM)
         until("the cluster is removed", lambda: not self.directory.exists(), interval=0.2)
 
-    def load_images(self, names: images.Images, programs: Path, previous_muxd: Path | None) -> None:
-        self._import(images.build(names, programs, previous_muxd, self.directory))
+    def load_images(self, names: images.Images, programs: Path, releases: Mapping[str, Path | None]) -> None:
+        self._import(images.build(names, programs, releases, self.directory))
 
     @contextlib.contextmanager
     def node_powered_off(self, node: str) -> Iterator[None]:
@@ -98,6 +99,18 @@ class LocalCluster:
         finally:
             (home / "off").unlink()
             until(f"{node} is on", (home / "running").exists)
+
+    def kill_container(self, pod: Manifest, name: str) -> None:
+        """Sends SIGKILL to a running container of a pod."""
+        statuses = pod["status"].get("initContainerStatuses", []) + pod["status"]["containerStatuses"]
+        (container,) = (status["containerID"].removeprefix("containerd://") for status in statuses if status["name"] == name)
+        self._ctr(pod["spec"]["nodeName"], "tasks", "kill", "--signal=SIGKILL", container)
+
+    def node_network(self, node: str) -> Path:
+        """Returns the network namespace of a node, which is that of its containerd."""
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(str(self.directory / node / "containerd.sock"))
+            return Path(f"/proc/{connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)}/ns/net")
 
     @contextlib.contextmanager
     def process(self, *command: Argument, log: Path) -> Iterator[None]:
@@ -133,10 +146,13 @@ class LocalCluster:
             raise RuntimeError("the cluster's supervisor exited")
         return self.kubeconfig.exists() and sum(map(is_ready, self.kubectl.items("nodes"))) == len(NODES)
 
+    def _ctr(self, node: str, *arguments: Argument) -> None:
+        run("ctr", "--address", self.directory / node / "containerd.sock", "-n", "k8s.io", *arguments)
+
     def _import(self, archives: list[Path]) -> None:
         def load(node: str) -> None:
             for archive in archives:
-                run("ctr", "--address", self.directory / node / "containerd.sock", "-n", "k8s.io", "images", "import", archive)
+                self._ctr(node, "images", "import", archive)
 
         with ThreadPoolExecutor() as threads:
             list(threads.map(load, [node.name for node in NODES]))

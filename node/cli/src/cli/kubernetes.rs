@@ -1,9 +1,11 @@
 //! `muxd init --kubernetes` and `muxd kubernetes-secret`. Both print the Secret to standard output. Instructions for
 //! the operator go to standard error.
 
+use crate::muxcli::check_feature_level;
 use anyhow::anyhow;
 use clap::Args;
 use muxd_common::output;
+use muxd_replica::config::Problem;
 use muxd_replica::init::{
     ClusterPlan, RecoveryFile, SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file,
     write_cluster,
@@ -81,4 +83,14 @@ fn advice(dir: Option<&Path>, secret: &str) -> String {
             .to_owned(),
     };
     format!("{backup}\nInstall the chart within a day, with cluster.existingSecret={secret}.")
+}
+
+/// Checks the cluster's feature level, if the chart's hook has passed it. The variable looks like a setting so that
+/// versions before 0.10.0, which lack this check, fail on an unknown key. This removes that error from `problems`.
+pub(super) fn check_recorded_level(problems: &mut Vec<Problem>) -> anyhow::Result<()> {
+    const KEY: &str = "image_must_support_feature_level";
+    let variable = format!("MUX__{}", KEY.to_uppercase());
+    let Ok(level) = std::env::var(&variable) else { return Ok(()) };
+    problems.retain(|problem| problem.key != KEY);
+    check_feature_level(level.parse().map_err(|_| anyhow::anyhow!("{variable} must be a number"))?)
 }

@@ -379,7 +379,7 @@ pub struct WantArgs {
     ///
     /// If the file does not exist, there is no cluster yet and the command does nothing. If all replicas in the file
     /// are still desired, no member is removed. If the desired replicas are exactly those in the file, an unreachable
-    /// cluster is not an error.
+    /// cluster is not an error, except with --statefulset while a pod may be ready.
     #[arg(long, value_name = "FILE")]
     pub former: Option<PathBuf>,
     /// Checks for the Helm chart.

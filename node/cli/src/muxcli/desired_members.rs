@@ -5,11 +5,12 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::member;
 use super::output::{self, json, note};
-use super::rollout::Rollout;
-use mux_proto::mux::v1::{WantMembersRequest, WantMembersResponse};
+use super::rollout::{Rollout, RolloutArgs, check_feature_level};
+use mux_proto::mux::v1::{GetStatusRequest, WantMembersRequest, WantMembersResponse};
 use mux_raft::types::ReplicaId;
 use muxd_common::input::mask;
 use muxd_replica::config::{Config, id_of_key};
+use muxd_replica::kubernetes::ready_pods;
 use serde_json::json as value;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,7 +26,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs `member want --former FILE`, which deployment tools use. It tolerates a cluster that does not exist yet or is
-/// unreachable.
+/// unavailable, as far as [`check_outage`] allows.
 pub(super) async fn run_in_place_of(
     former: &Path,
     target: &ConnectionArgs,
@@ -49,16 +50,51 @@ pub(super) async fn run_in_place_of(
             Err(Failure::Unavailable(_) | Failure::Unknown(_)) if began.elapsed() < retry_for => {
                 sleep(PAUSE).await
             }
-            // The members do not change, so let the deployment continue: it may be what fixes the outage.
             Err(Failure::Unavailable(why)) if before == after => {
-                note(&format!(
-                    "warning: the cluster is unavailable; continuing because the desired members are unchanged: {why}"
-                ));
+                let reason = check_outage(former, target, &args.rollout, &why).await?;
+                note(&format!("warning: the cluster is unavailable; continuing because {reason}: {why}"));
                 return nothing();
             }
             outcome => return outcome,
         }
     }
+}
+
+/// Returns why a deployment may continue although the cluster is unavailable: it may be what fixes the outage. The chart's
+/// hook needs evidence of an outage, because a network policy can also cut it off from a working cluster.
+async fn check_outage(
+    former: &Path,
+    target: &ConnectionArgs,
+    options: &RolloutArgs,
+    why: &str,
+) -> Result<&'static str, Failure> {
+    let Some(statefulset) = &options.statefulset else { return Ok("the desired members are unchanged") };
+    let unready = options.unready_rpc.clone().map(|rpc| ConnectionArgs { rpc: vec![rpc], ..target.clone() });
+    for target in [target].into_iter().chain(&unready) {
+        let Ok(client) = Client::connect(target).await else { continue };
+        let Ok(status) = client.cluster().get_status(client.request(GetStatusRequest {})).await else {
+            continue;
+        };
+        let status = status.into_inner();
+        check_feature_level(status.feature_level).map_err(Failure::refused)?;
+        if !status.quorum {
+            return Ok("a replica reports that it has no quorum");
+        }
+    }
+    if options.allow_without_spare {
+        return Ok("rollout.allowWithoutSpare is set");
+    }
+    // A release that restores a backup has no pods, which the hook must know even without the Kubernetes API.
+    let is_restoring = former.with_file_name("restoring").exists();
+    let pods = match if is_restoring { Ok(0) } else { ready_pods(statefulset).await } {
+        Ok(0) => return Ok("no replica's pod is ready"),
+        Ok(ready) => format!("Ready pods: {ready}"),
+        Err(error) => format!("The Kubernetes API did not show whether a pod is ready: {error:#}"),
+    };
+    Err(Failure::Refused(format!(
+        "cannot check that the cluster keeps its quorum: {why}. {pods}. Nothing was changed. Allow this Job's pod to reach DNS \
+         and the replicas' port 10009, or skip the check with rollout.allowWithoutSpare=true (in a rollback: --no-hooks)"
+    )))
 }
 
 /// Checks the change to the chart's StatefulSet, if there is one. Returns whether members lose their pods, which `former`
@@ -71,6 +107,9 @@ async fn check_rollout(
 ) -> Result<bool, Failure> {
     let options = &args.rollout;
     let Some(statefulset) = &options.statefulset else { return Ok(false) };
+    let status = client.cluster().get_status(client.request(GetStatusRequest {})).await;
+    check_feature_level(status.map_err(Failure::of_read)?.get_ref().feature_level)
+        .map_err(Failure::refused)?;
     let members = member::list(client).await.map_err(Failure::of_read)?.members;
     let former_revision = std::fs::read_to_string(former.with_file_name("revision"));
     let restarts = !former_revision.is_ok_and(|revision| revision.trim() == options.revision);

@@ -1,8 +1,10 @@
-//! Checks that a change to the chart's StatefulSet keeps the quorum and the spread across zones.
+//! Checks that a change to the chart's StatefulSet keeps the quorum and the spread across zones, and that its image can
+//! read the cluster's data.
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use clap::Args;
 use mux_proto::mux::v1::MemberInfo;
+use mux_raft::machine::command::COMMAND_FORMAT;
 use muxd_common::input::switch::switch;
 use muxd_replica::kubernetes::ordinal_of;
 use std::collections::BTreeMap;
@@ -14,18 +16,32 @@ pub struct RolloutArgs {
     /// The StatefulSet whose pods are the desired replicas, in order. Enables the checks below.
     #[arg(long, env = "MUXCLI_STATEFULSET", value_name = "NAME")]
     pub statefulset: Option<String>,
+    /// An address that also leads to replicas that are not ready. It is used only if the cluster is unavailable.
+    #[arg(long, env = "MUXCLI_UNREADY_RPC", value_name = "HOST:PORT")]
+    pub unready_rpc: Option<String>,
     /// The new revision of the pods. They will restart unless it equals the file `revision` next to --former.
     #[arg(long, env = "MUXCLI_REVISION", default_value = "", hide_default_value = true)]
     pub revision: String,
     /// The lowest ordinal that will restart.
     #[arg(long, env = "MUXCLI_PARTITION", value_name = "ORDINAL", default_value_t = 0)]
     pub partition: usize,
-    /// Allow restarts that cost the quorum because another replica is down.
+    /// Allow restarts that cost the quorum because another replica is down, or that cannot be checked.
     #[arg(long, env = "MUXCLI_ALLOW_WITHOUT_SPARE", value_parser = switch)]
     pub allow_without_spare: bool,
     /// Allow a scale-down that leaves a majority of the replicas in one zone.
     #[arg(long, env = "MUXCLI_ALLOW_ZONE_MAJORITY", value_parser = switch)]
     pub allow_zone_majority: bool,
+}
+
+/// Fails unless this program, and therefore its image, supports the cluster's feature level.
+pub(crate) fn check_feature_level(level: u32) -> anyhow::Result<()> {
+    ensure!(
+        level <= u32::from(COMMAND_FORMAT),
+        "the cluster is at feature level {level}, but this image (version {}) supports only levels up to {COMMAND_FORMAT}, \
+         so its replicas would not start. Nothing was changed. Use a newer image",
+        env!("CARGO_PKG_VERSION")
+    );
+    Ok(())
 }
 
 /// A planned change to the StatefulSet.

@@ -135,13 +135,20 @@ async fn member_want_with_former_needs_no_cluster_if_nothing_changes_and_keeps_m
         let ask = [&["member", "want", "--former", former], names, more].concat();
         ask.into_iter().map(str::to_owned).collect::<Vec<_>>()
     };
+    let hook = [&nobody[..], &["--statefulset", "mux"]].concat();
     for (asked, code, told) in [
+        (ask(former, &["mux-0"], &hook), 1, "skip the check with rollout.allowWithoutSpare=true"),
+        (
+            ask(former, &["mux-0"], &[&hook[..], &["--allow-without-spare"]].concat()),
+            0,
+            "allowWithoutSpare is set",
+        ),
         (ask("nowhere/muxd.toml", &["mux-0"], &[]), 0, "there is no cluster yet"),
         (ask(former, &["mux-0"], &nobody), 0, "the desired members are unchanged"),
         (ask(former, &["mux-0", "mux-1"], &nobody), 4, "no replica is reachable"),
     ] {
         let mut command = bare(&asked.iter().map(String::as_str).collect::<Vec<_>>());
-        command.arg("--tls-cert").arg(&server.files.api_cert);
+        command.arg("--tls-cert").arg(&server.files.api_cert).env_remove("KUBERNETES_SERVICE_PORT");
         let output = run(command).await;
         let said = text(&output.stderr);
         assert!(output.status.code() == Some(code) && said.contains(told), "{asked:?}: {said}");
