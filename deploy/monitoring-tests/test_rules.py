@@ -155,6 +155,50 @@ def test_a_cluster_excuses_its_own_proxy_and_does_not_repeat_its_alerts(evaluate
     )
 
 
+def rendered(cluster):
+    values = yaml.safe_load((CHART / "ci/three.yaml").read_text())
+    values |= {"monitoring": {"podMonitor": True}, "clnProxy": {"enabled": True}, "lndProxy": {"enabled": True}}
+    return render(values, cluster.job, cluster.namespace)[0]
+
+
+def scraped(cluster, annotations):
+    """Returns the labels that a release's PodMonitor gives to a proxy, or None if it drops the pod."""
+    labels = {"namespace": "pay", "__meta_kubernetes_pod_name": "lnd-0"}
+    labels |= {"__meta_kubernetes_pod_annotation_" + re.sub(r"\W", "_", name): text for name, text in annotations.items()}
+    (endpoint,) = find(rendered(cluster), "PodMonitor", f"{cluster.job}-mux-proxies")["spec"]["podMetricsEndpoints"]
+    for rule in endpoint["relabelings"]:
+        source = ";".join(labels.get(name, "") for name in rule.get("sourceLabels", []))
+        if rule.get("action") != "keep":
+            labels[rule["targetLabel"]] = rule.get("replacement", source)
+        elif not re.fullmatch(rule["regex"], source):
+            return None
+    return {name: text for name, text in labels.items() if text and not name.startswith("__")}
+
+
+@pytest.mark.parametrize("patch", ["lnd-proxy", "cln-proxy", None], ids=["LND", "Core Lightning", "patch of 0.9.0"])
+def test_a_release_does_not_claim_the_proxy_of_another(evaluate, patch):
+    production, staging = Cluster("shop", "pay"), Cluster("staging", "pay")
+    annotations = {}
+    if patch:
+        text = find(rendered(staging), "ConfigMap", f"staging-mux-{patch}")["data"]["patch.yaml"]
+        annotations = yaml.safe_load(text)["spec"]["template"]["metadata"]["annotations"]
+    targets = [labels for cluster in (production, staging) if (labels := scraped(cluster, annotations))]
+    assert [labels.get("mux_cluster") for labels in targets] == (["pay/staging"] if patch else [None, None])
+    inputs = [series("mux_proxy_journal_failing", 1, **labels) for labels in targets]
+    inputs.append(production.replica("mux_alarm_active", 1, name="MuxJournalFailing", node="external"))
+    evaluate(
+        production.healthy() + staging.healthy() + inputs,
+        firing(["MuxJournalFailing"], 20, job="staging-proxies"),
+        firing(["MuxJournalFailing"], 20, job="shop", node="external"),
+    )
+
+
+def test_a_proxy_that_is_scraped_for_two_clusters_still_alerts(evaluate):
+    one = Cluster("mux", "pay")
+    again = [sample | {"series": sample["series"].replace("pay/mux", "staging/mux")} for sample in one.proxy_faults()]
+    evaluate(one.healthy() + one.proxy_faults() + again, firing({*PROXY_FAULTS, "MuxFirewallRejects"}, job="mux-proxies"))
+
+
 def test_every_clause_keeps_the_clusters_apart():
     """Also covers the clauses for older replicas, which the other tests do not fire."""
     found = {

@@ -127,6 +127,8 @@ serviceAccount:
   automountToken: true
 rbac:
   # Whether to create the Roles for those calls: list EndpointSlices, and patch the ConfigMap that records the bootstrap.
+  # If false, bind them to the replicas' account, which `helm upgrade` then also uses for its hook. Rendered manifests and a rollback
+  # to the first revision use the account with the suffix -hooks, so allow that one to list EndpointSlices too.
   create: true
 
 # The security context of every pod. Set a key to null to remove it, as OpenShift requires for the ids.
@@ -198,7 +200,7 @@ networkPolicy:
   kubernetesApiPorts: [443, 6443]
   kubernetesApiTo: []
   # NetworkPolicy egress rules with which backups and restores reach a remote backup.repository, such as [{ports: [{port: 443}]}].
-  # An empty list allows them all egress.
+  # With an empty list, the chart neither limits nor allows their egress, so set it if the namespace denies egress by default.
   backupEgress: []
 
 lndProxy:

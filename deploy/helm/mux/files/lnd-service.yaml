@@ -1,4 +1,5 @@
-# A patch for LND's Service that adds the proxy's port. Every other port of the Service must have a name.
+# A patch that adds the proxy's port to the Service through which the replicas reach LND's pod. That Service must not be public,
+# and its other ports must have names. For other Services, and for LND's leader election, see docs/proxy.md.
 #
 #   kubectl patch service lnd --patch-file lnd-service.yaml
 spec:

@@ -290,7 +290,7 @@ groups:
 
       - alert: MuxBackupOld
         expr: |
-          label_replace((label_join(label_replace(time() - max by (namespace, cronjob) (
+          max without (mux_cluster) ((label_join(label_replace(time() - max by (namespace, cronjob) (
           kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400,
           "mux_cluster", "$1", "cronjob", "(.+?)(-mux)?-backup"), "mux_cluster", "/", "namespace", "mux_cluster"))
           or on (mux_cluster) label_join(max by (job, namespace) (mux_alarm_active{name="MuxBackupOld",isolated=""}
@@ -298,7 +298,7 @@ groups:
           or (max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
           and on (job) mux_ready{namespace=""} offset 1d)
           and on (job, namespace) (mux_ready unless mux_alarm_checks_total),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -377,7 +377,7 @@ groups:
 
       - alert: MuxProxyAway
         expr: |
-          label_replace((label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
+          max without (mux_cluster) ((label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
           unless ignoring (client) (mux_proxy_lnd_waiting == 1 and on (job, namespace, mux_cluster) mux_proxy_seat_held == 1)
           unless on (mux_cluster) sum by (mux_cluster) (mux_proxy_seat_held == bool 0 unless mux_proxy_lnd_waiting == 1 or 0 * mux_proxy_seat_held)
           <= count by (mux_cluster) (group by (mux_cluster, node) (
@@ -387,7 +387,7 @@ groups:
           or mux_proxy_htlcs > 0 and mux_proxy_clients == 0)
           or on (mux_cluster) label_join(max by (job, namespace, node, what) (mux_alarm_active{name="MuxProxyAway",isolated=""}
           or mux_alarm_active{name="MuxProxyAway"} unless on (job, namespace) mux_raft_has_quorum == 1),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -396,10 +396,10 @@ groups:
 
       - alert: MuxProxyNoStandby
         expr: |
-          label_replace((mux_proxy_standbys == 0 and mux_proxy_seat_held == 1)
+          max without (mux_cluster) ((mux_proxy_standbys == 0 and mux_proxy_seat_held == 1)
           or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxProxyNoStandby",isolated=""}
           or mux_alarm_active{name="MuxProxyNoStandby"} unless on (job, namespace) mux_raft_has_quorum == 1),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -408,10 +408,10 @@ groups:
 
       - alert: MuxFirewallDegraded
         expr: |
-          label_replace((mux_firewall_degraded == 1)
+          max without (mux_cluster) ((mux_firewall_degraded == 1)
           or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxFirewallDegraded",isolated=""}
           or mux_alarm_active{name="MuxFirewallDegraded"} unless on (job, namespace) mux_raft_has_quorum == 1),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -464,10 +464,10 @@ groups:
 
       - alert: MuxJournalFailing
         expr: |
-          label_replace((max_over_time(mux_proxy_journal_failing[1m]) == 1)
+          max without (mux_cluster) ((max_over_time(mux_proxy_journal_failing[1m]) == 1)
           or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalFailing",isolated=""}
           or mux_alarm_active{name="MuxJournalFailing"} unless on (job, namespace) mux_raft_has_quorum == 1),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -476,10 +476,10 @@ groups:
 
       - alert: MuxJournalVolatile
         expr: |
-          label_replace((mux_proxy_journal_volatile == 1)
+          max without (mux_cluster) ((mux_proxy_journal_volatile == 1)
           or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalVolatile",isolated=""}
           or mux_alarm_active{name="MuxJournalVolatile"} unless on (job, namespace) mux_raft_has_quorum == 1),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -488,10 +488,10 @@ groups:
 
       - alert: MuxJournalNeedsBackup
         expr: |
-          label_replace((mux_proxy_journal_needs_backup == 1 unless mux_proxy_lnd_waiting == 1)
+          max without (mux_cluster) ((mux_proxy_journal_needs_backup == 1 unless mux_proxy_lnd_waiting == 1)
           or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalNeedsBackup",isolated=""}
           or mux_alarm_active{name="MuxJournalNeedsBackup"} unless on (job, namespace) mux_raft_has_quorum == 1),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -500,10 +500,10 @@ groups:
 
       - alert: MuxJournalGap
         expr: |
-          label_replace((mux_proxy_journal_gaps{kind!="slot_not_held"} > 0 unless ignoring (kind) mux_proxy_lnd_waiting == 1)
+          max without (mux_cluster) ((mux_proxy_journal_gaps{kind!="slot_not_held"} > 0 unless ignoring (kind) mux_proxy_lnd_waiting == 1)
           or on (mux_cluster) label_join(max by (job, namespace, node) (mux_alarm_active{name="MuxJournalGap",isolated=""}
           or mux_alarm_active{name="MuxJournalGap"} unless on (job, namespace) mux_raft_has_quorum == 1),
-          "mux_cluster", "/", "namespace", "job"), "mux_cluster", "", "", "")
+          "mux_cluster", "/", "namespace", "job"))
         for: 15m
         labels: {severity: warning}
         annotations:

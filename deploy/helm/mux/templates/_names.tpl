@@ -30,8 +30,24 @@ parentheses, which tolerate a missing parent.
 {{- $account.name | default (ternary (include "mux.fullname" .) "default" (dig "create" true $account)) }}
 {{- end }}
 
+{{- /*
+The hooks have their own account, because they can run before the chart has created that of the replicas. If the chart creates no
+Roles, an administrator has bound only the replicas' account, so the hooks use it once it exists.
+*/}}
 {{- define "mux.hook.serviceAccount" -}}
-{{- ternary (print (include "mux.fullname" .) "-hooks") (include "mux.serviceAccount" .) (dig "create" true (.Values.serviceAccount | default dict)) }}
+{{- $shared := include "mux.serviceAccount" . }}
+{{- if not (dig "create" true (.Values.serviceAccount | default dict)) }}
+{{- $shared }}
+{{- else if and (not (dig "create" true (.Values.rbac | default dict))) (lookup "v1" "ServiceAccount" .Release.Namespace $shared) }}
+{{- $shared }}
+{{- else }}
+{{- include "mux.fullname" . }}-hooks
+{{- end }}
+{{- end }}
+
+{{- /* The label `mux_cluster` of this release's proxies. */}}
+{{- define "mux.cluster" -}}
+{{ .Release.Namespace }}/{{ .Release.Name }}
 {{- end }}
 
 {{- define "mux.pod" -}}

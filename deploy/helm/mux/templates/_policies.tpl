@@ -7,7 +7,6 @@ podSelector:
     - key: app.kubernetes.io/component
       operator: In
       values: {{ rest . | toJson }}
-policyTypes: [Ingress, Egress]
 {{- end }}
 
 {{- define "mux.egress.dns" -}}
@@ -75,9 +74,22 @@ policyTypes: [Ingress, Egress]
     {{- end }}
 {{- end }}
 
-{{- /* A remote repository. Its URL does not show all that restic needs, such as a proxy or a service for credentials. */}}
-{{- define "mux.egress.repository" -}}
-{{- if not (hasPrefix "/" .Values.backup.repository) }}
-{{- .Values.networkPolicy.backupEgress | default (list dict) | toYaml }}
+{{- /*
+The rest of the policy of a Job that uses backup.repository. Takes a list of the root context and the Job's other egress rules.
+A remote repository's URL does not show all that restic needs, such as a proxy or a service for credentials. Without backupEgress,
+the namespace's own policies therefore decide: any rule here could block the backups, or widen what those policies allow.
+*/}}
+{{- define "mux.policy.repository" -}}
+{{- $values := (first .).Values }}
+{{- $isRemote := not (hasPrefix "/" $values.backup.repository) }}
+{{- if and $isRemote (not $values.networkPolicy.backupEgress) -}}
+policyTypes: [Ingress]
+{{- else -}}
+policyTypes: [Ingress, Egress]
+egress:
+  {{- last . | nindent 2 }}
+  {{- if $isRemote }}
+  {{- toYaml $values.networkPolicy.backupEgress | nindent 2 }}
+  {{- end }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,7 @@
 {{- $cln := .Values.clnProxy | default dict }}
 {{- if $cln.enabled }}
 {{- $patch := regexReplaceAll "(?m)^ *#.*\n" (.Files.Get "files/cln-sidecar.yaml") "" }}
+{{- $patch = $patch | replace "  template:\n" (printf "  template:\n    metadata:\n      annotations: {mux/cluster: %s}\n" (include "mux.cluster" .)) }}
 {{- $patch = regexReplaceAll "image: .*" $patch (printf "image: %s" (include "mux.image" .)) }}
 {{- $patch = $patch | replace "runAsUser: 1000" (printf "runAsUser: %d" (int ($cln.runAsUser | default 1000))) }}
 {{- $patch = $patch | replace "name: lightningd" (printf "name: %s" (quote ($cln.container | default "lightningd"))) }}

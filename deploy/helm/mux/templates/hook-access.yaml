@@ -17,6 +17,7 @@ metadata:
   {{- include "mux.hook.metadata" . | nindent 2 }}
 spec:
   {{- include "mux.policy.job" (list . "check" "members") | nindent 2 }}
+  policyTypes: [Ingress, Egress]
   egress:
     {{- include "mux.egress.client" . | nindent 4 }}
     {{- include "mux.egress.kubernetes" . | nindent 4 }}

@@ -2,6 +2,7 @@
 {{- if .Values.lndProxy.enabled }}
 {{- $patch := .Files.Get "files/lnd-sidecar.yaml" }}
 {{- $patch = regexReplaceAll "(?m)^ *#.*\n" $patch "" }}
+{{- $patch = $patch | replace "  template:\n" (printf "  template:\n    metadata:\n      annotations: {mux/cluster: %s}\n" (include "mux.cluster" .)) }}
 {{- $patch = regexReplaceAll "image: .*" $patch (printf "image: %s" (include "mux.image" .)) }}
 {{- $patch = $patch | replace "runAsUser: 1000" (printf "runAsUser: %d" (int .Values.lndProxy.runAsUser)) }}
 {{- $patch = $patch | replace "name: lnd," (printf "name: %s," .Values.lndProxy.volume) }}

@@ -37,8 +37,12 @@ spec:
           targetLabel: instance
         - targetLabel: job
           replacement: {{ .Release.Name }}-proxies
-        - targetLabel: mux_cluster
-          replacement: {{ .Release.Namespace }}/{{ .Release.Name }}
+        # The sidecar patch names its cluster. A pod without that annotation may belong to any release, so it gets no label.
+        - sourceLabels: [__meta_kubernetes_pod_annotation_mux_cluster]
+          action: keep
+          regex: {{ printf "(%s)?" (include "mux.cluster" . | regexQuoteMeta) | quote }}
+        - sourceLabels: [__meta_kubernetes_pod_annotation_mux_cluster]
+          targetLabel: mux_cluster
 {{- end }}
 {{- end }}
 {{- if .Values.monitoring.rules }}

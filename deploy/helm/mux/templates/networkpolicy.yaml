@@ -51,6 +51,7 @@ metadata:
   {{- include "mux.metadata" (list . (print $name "-test")) | nindent 2 }}
 spec:
   {{- include "mux.policy.job" (list . "test") | nindent 2 }}
+  policyTypes: [Ingress, Egress]
   egress:
     {{- include "mux.egress.client" . | nindent 4 }}
 {{- if .Values.backup.enabled }}
@@ -61,9 +62,7 @@ metadata:
   {{- include "mux.metadata" (list . (print $name "-backup")) | nindent 2 }}
 spec:
   {{- include "mux.policy.job" (list . "backup" "backup-volume") | nindent 2 }}
-  egress:
-    {{- include "mux.egress.client" . | nindent 4 }}
-    {{- include "mux.egress.repository" . | nindent 4 }}
+  {{- include "mux.policy.repository" (list . (include "mux.egress.client" .)) | nindent 2 }}
 {{- end }}
 {{- if or .Values.restore.enabled .Values.restore.dryRun }}
 ---
@@ -74,12 +73,13 @@ metadata:
   {{- include "mux.metadata" (list . (print $name "-restore")) | nindent 2 }}
 spec:
   {{- include "mux.policy.job" (list . "restore") | nindent 2 }}
+  {{- $egress := list (include "mux.egress.dns" .) (include "mux.egress.kubernetes" .) (include "mux.egress.external" .) | join "\n" }}
+  {{- if .Values.restore.fromClaim }}
+  policyTypes: [Ingress, Egress]
   egress:
-    {{- include "mux.egress.dns" . | nindent 4 }}
-    {{- include "mux.egress.kubernetes" . | nindent 4 }}
-    {{- include "mux.egress.external" . | nindent 4 }}
-    {{- if not .Values.restore.fromClaim }}
-    {{- include "mux.egress.repository" . | nindent 4 }}
-    {{- end }}
+    {{- $egress | nindent 4 }}
+  {{- else }}
+  {{- include "mux.policy.repository" (list . $egress) | nindent 2 }}
+  {{- end }}
 {{- end }}
 {{- end }}

@@ -52,10 +52,11 @@ fn expression(entry: &Entry) -> String {
     ];
     let all = clauses.into_iter().flatten().collect::<Vec<_>>().join("\nor ");
     match entry.outside_query {
+        // An aggregation removes the label, because `label_replace` fails if two results differ only in it.
         Some((shared, query)) => format!(
-            r#"label_replace(({query})
+            r#"max without ({shared}) (({query})
             or on ({shared}) label_join({all},
-            "{shared}", "/", "namespace", "job"), "{shared}", "", "", "")"#
+            "{shared}", "/", "namespace", "job"))"#
         ),
         None => all,
     }
