@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::member;
 use super::output::{self, json, note};
 use super::rollout::{Rollout, RolloutArgs, check_feature_level};
-use mux_proto::mux::v1::{GetStatusRequest, WantMembersRequest, WantMembersResponse};
+use mux_proto::mux::v1::{GetStatusRequest, GetStatusResponse, WantMembersRequest, WantMembersResponse};
 use mux_raft::types::ReplicaId;
 use muxd_common::input::mask;
 use muxd_replica::config::{Config, id_of_key};
@@ -42,7 +42,7 @@ pub(super) async fn run_in_place_of(
     let (began, retry_for) = (Instant::now(), target.timeout.map_or(RETRY_TIMEOUT, Duration::from_secs));
     loop {
         let outcome = async {
-            let client = Client::connect(target).await?;
+            let client = connect(target, &args.rollout).await?;
             let scales_down = check_rollout(&client, former, args, before != after).await?;
             run(&client, args, before.is_subset(&after) && !scales_down, as_json).await
         };
@@ -60,6 +60,29 @@ pub(super) async fn run_in_place_of(
     }
 }
 
+/// Connects to `target`, or else to a replica with a quorum at `--unready-rpc`. The hook needs that if its upgrade renames
+/// the Service, because the new one does not exist yet.
+async fn connect(target: &ConnectionArgs, options: &RolloutArgs) -> Result<Client, Failure> {
+    let outcome = Client::connect(target).await;
+    if let (Err(Failure::Unavailable(_)), Some(unready)) = (&outcome, unready_target(target, options))
+        && let Some((client, status)) = probe(&unready).await
+        && status.quorum
+    {
+        return Ok(client);
+    }
+    outcome
+}
+
+fn unready_target(target: &ConnectionArgs, options: &RolloutArgs) -> Option<ConnectionArgs> {
+    options.unready_rpc.clone().map(|rpc| ConnectionArgs { rpc: vec![rpc], ..target.clone() })
+}
+
+async fn probe(target: &ConnectionArgs) -> Option<(Client, GetStatusResponse)> {
+    let client = Client::connect(target).await.ok()?;
+    let status = client.cluster().get_status(client.request(GetStatusRequest {})).await.ok()?;
+    Some((client, status.into_inner()))
+}
+
 /// Returns why a deployment may continue although the cluster is unavailable: it may be what fixes the outage. The chart's
 /// hook needs evidence of an outage, because a network policy can also cut it off from a working cluster.
 async fn check_outage(
@@ -69,13 +92,9 @@ async fn check_outage(
     why: &str,
 ) -> Result<&'static str, Failure> {
     let Some(statefulset) = &options.statefulset else { return Ok("the desired members are unchanged") };
-    let unready = options.unready_rpc.clone().map(|rpc| ConnectionArgs { rpc: vec![rpc], ..target.clone() });
+    let unready = unready_target(target, options);
     for target in [target].into_iter().chain(&unready) {
-        let Ok(client) = Client::connect(target).await else { continue };
-        let Ok(status) = client.cluster().get_status(client.request(GetStatusRequest {})).await else {
-            continue;
-        };
-        let status = status.into_inner();
+        let Some((_, status)) = probe(target).await else { continue };
         check_feature_level(status.feature_level).map_err(Failure::refused)?;
         if !status.quorum {
             return Ok("a replica reports that it has no quorum");
@@ -89,7 +108,10 @@ async fn check_outage(
     let pods = match if is_restoring { Ok(0) } else { ready_pods(statefulset).await } {
         Ok(0) => return Ok("no replica's pod is ready"),
         Ok(ready) => format!("Ready pods: {ready}"),
-        Err(error) => format!("The Kubernetes API did not show whether a pod is ready: {error:#}"),
+        Err(error) => format!(
+            "To learn whether a pod is ready, this Job must reach the Kubernetes API, and its ServiceAccount must be \
+             allowed to list EndpointSlices: {error:#}"
+        ),
     };
     Err(Failure::Refused(format!(
         "cannot check that the cluster keeps its quorum: {why}. {pods}. Nothing was changed. Allow this Job's pod to reach DNS \

@@ -16,7 +16,7 @@ pub struct RolloutArgs {
     /// The StatefulSet whose pods are the desired replicas, in order. Enables the checks below.
     #[arg(long, env = "MUXCLI_STATEFULSET", value_name = "NAME")]
     pub statefulset: Option<String>,
-    /// An address that also leads to replicas that are not ready. It is used only if the cluster is unavailable.
+    /// An address that also leads to replicas that are not ready. It is used only if --rpc is unavailable.
     #[arg(long, env = "MUXCLI_UNREADY_RPC", value_name = "HOST:PORT")]
     pub unready_rpc: Option<String>,
     /// The new revision of the pods. They will restart unless it equals the file `revision` next to --former.

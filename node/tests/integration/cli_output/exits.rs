@@ -130,13 +130,21 @@ async fn member_want_with_former_needs_no_cluster_if_nothing_changes_and_keeps_m
     let server = Server::start().await;
     server.run(mux_raft::machine::Command::raise_feature_level());
     let former = server.files.replicas[0].config.to_str().unwrap();
-    let nobody = ["--rpc", "127.0.0.1:1", "--timeout", "1"];
+    // The port is bound but does not listen, so it refuses connections.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (closed_address, address) = (closed.local_addr().unwrap().to_string(), server.address.to_string());
+    let nobody = ["--rpc", &closed_address, "--timeout", "1"];
     let ask = |former: &str, names: &[&str], more: &[&str]| {
         let ask = [&["member", "want", "--former", former], names, more].concat();
         ask.into_iter().map(str::to_owned).collect::<Vec<_>>()
     };
     let hook = [&nobody[..], &["--statefulset", "mux"]].concat();
+    let renames_service = [&hook[..], &["--unready-rpc", &address]].concat();
     for (asked, code, told) in [
+        (ask(former, &["mux-0"], &renames_service), 0, ""),
+        (ask(former, &["mux-0", "mux-1"], &renames_service), 0, "missing replicas join automatically"),
+        (ask(former, &["mux-0"], &hook), 1, "its ServiceAccount must be allowed to list EndpointSlices"),
         (ask(former, &["mux-0"], &hook), 1, "skip the check with rollout.allowWithoutSpare=true"),
         (
             ask(former, &["mux-0"], &[&hook[..], &["--allow-without-spare"]].concat()),
@@ -149,6 +157,7 @@ async fn member_want_with_former_needs_no_cluster_if_nothing_changes_and_keeps_m
     ] {
         let mut command = bare(&asked.iter().map(String::as_str).collect::<Vec<_>>());
         command.arg("--tls-cert").arg(&server.files.api_cert).env_remove("KUBERNETES_SERVICE_PORT");
+        command.arg("--macaroon").arg(&server.files.admin_macaroon);
         let output = run(command).await;
         let said = text(&output.stderr);
         assert!(output.status.code() == Some(code) && said.contains(told), "{asked:?}: {said}");
