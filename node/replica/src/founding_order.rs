@@ -2,7 +2,12 @@
 //! init` writes it.
 //!
 //! The marker is stored next to the seed, so that it is distributed to the replicas in the same way. It is not secret.
-//! After it expires, it prevents replicas with empty disks from bootstrapping a new cluster.
+//! After it expires or is used, it prevents replicas with empty disks from bootstrapping a new cluster.
+
+mod usage;
+
+#[doc(hidden)]
+pub use usage::MarkerUsage;
 
 use anyhow::Context as _;
 use mux_raft::replica::{BootstrapMarker, BootstrapPolicy};
@@ -26,11 +31,20 @@ pub(crate) fn new_order(id: [u8; 16], now: SystemTime) -> String {
     let end = end.unwrap_or(UtcDateTime::UNIX_EPOCH);
     let (date, (hour, minute, second)) = (end.date(), end.time().as_hms());
     format!(
-        "# Bootstrap marker: until it expires, a majority of the initial members may bootstrap the cluster. Keep this file: after\n\
-         # it expires, it prevents replicas that have lost their disks from bootstrapping a second cluster.\n\
+        "# Bootstrap marker: until it is used or expires, a majority of the initial members may bootstrap the cluster. Keep this file:\n\
+         # afterwards, it prevents replicas that have lost their disks from bootstrapping a second cluster.\n\
          id = \"{}\"\nvalid_until = {date}T{hour:02}:{minute:02}:{second:02}Z\n",
         hex::encode(id)
     )
+}
+
+/// Returns the file content of a marker that never lets a replica bootstrap.
+pub(crate) fn expired_order() -> String {
+    new_order(rand::random(), UNIX_EPOCH)
+}
+
+fn marker_path(configured: Option<&Path>, seed_file: &Path) -> PathBuf {
+    configured.map_or_else(|| seed_file.with_file_name(FILE), PathBuf::from)
 }
 
 /// Returns the bootstrap policy from the configured marker file, or else from the marker next to the seed.
@@ -38,8 +52,7 @@ pub(crate) fn new_order(id: [u8; 16], now: SystemTime) -> String {
 /// # Errors
 /// The file exists but cannot be read or is not a valid marker.
 pub fn founding(configured: Option<&Path>, seed_file: &Path) -> anyhow::Result<BootstrapPolicy> {
-    let path = configured.map_or_else(|| seed_file.with_file_name(FILE), PathBuf::from);
-    let bytes = match std::fs::read(&path) {
+    let bytes = match std::fs::read(marker_path(configured, seed_file)) {
         Ok(bytes) => bytes,
         // A marker that is configured but missing counts as expired, so that no replica bootstraps without it.
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -48,9 +61,8 @@ pub fn founding(configured: Option<&Path>, seed_file: &Path) -> anyhow::Result<B
         Err(error) => return Err(error.into()),
     };
     let text = text_file::text(&bytes)?;
-    parse(&text)
-        .map(BootstrapPolicy::Ordered)
-        .context("the file is not a bootstrap marker written by `muxd init`")
+    let marker = parse(&text).context("the file is not a bootstrap marker written by `muxd init`")?;
+    Ok(if usage::is_used(&text) { ENDED } else { BootstrapPolicy::Ordered(marker) })
 }
 
 /// The policy of an expired bootstrap marker.

@@ -70,6 +70,40 @@ fn a_replica_becomes_ready_exports_metrics_and_shuts_down_gracefully() {
 }
 
 #[test]
+fn a_replica_that_has_run_refuses_an_empty_data_directory_and_names_the_last_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let plan = plan(dir.path(), 1);
+    let (files, log) = (&write_cluster(&plan).unwrap().replicas[0], dir.path().join("log"));
+    let (marker, moved) = (files.dir.join("founding-order"), dir.path().join("moved"));
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+    let run_in = |data: &Path| {
+        let _replica = Process::replica(&files.config, &log);
+        until("the record", || read(&marker).contains(data.to_str().unwrap()));
+    };
+    let assert_refuses = |last: &Path| {
+        assert_eq!(Process::replica(&files.config, &log).exit_code(DEADLINE), Some(70));
+        assert!(
+            read(&log).contains(&format!("last ran with its data in {}", last.display())),
+            "{}",
+            read(&log)
+        );
+    };
+    run_in(&files.data_dir);
+    let policy = muxd_replica::founding_order::founding(Some(&marker), &marker).unwrap();
+    assert_eq!(policy, muxd_replica::founding_order::ENDED);
+    std::fs::write(&files.config, read(&files.config).replace("\"data\"", &format!("{moved:?}"))).unwrap();
+    assert_refuses(&files.data_dir);
+
+    // An earlier version has left no record, and perhaps no marker.
+    std::fs::remove_file(&marker).unwrap();
+    assert_refuses(&files.data_dir);
+    std::fs::rename(&files.data_dir, &moved).unwrap();
+    run_in(&moved);
+    std::fs::remove_dir_all(&moved).unwrap();
+    assert_refuses(&moved);
+}
+
+#[test]
 fn a_drain_responds_only_when_the_ports_and_the_data_directory_are_free() {
     let dir = tempfile::tempdir().unwrap();
     let plan = plan(dir.path(), 1);

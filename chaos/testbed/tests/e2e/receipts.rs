@@ -43,11 +43,12 @@ impl TestCluster {
         Ok(client.subscribe_invoices(InvoiceSubscription { add_index: 0, settle_index }).await?.into_inner())
     }
 
-    /// Restarts every replica with an empty disk.
+    /// Restarts every replica with an empty disk, and without the marker that would prevent a second bootstrap.
     async fn bootstrap_again(&mut self) {
         for replica in &mut self.cluster.replicas {
             replica.process.kill().await.unwrap();
             std::fs::remove_dir_all(replica.dir.join("data")).unwrap();
+            std::fs::remove_file(replica.dir.join("founding-order")).unwrap();
         }
         (0..self.cluster.replicas.len()).for_each(|at| self.cluster.restart_replica(at).unwrap());
     }

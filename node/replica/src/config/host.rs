@@ -1,7 +1,7 @@
 //! Checks that the host meets a configuration's needs: free ports and a writable data directory.
 
 use super::sections::{Cluster, Config};
-use crate::founding_order::{founding, has_ended};
+use crate::founding_order::{MarkerUsage, founding, has_ended};
 use anyhow::{anyhow, bail};
 use muxd_common::config::Problem;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,11 @@ impl Config {
             warnings.push(Problem::new("raft.data_dir", wrong, "use a directory on persistent storage"));
         }
         let (cluster, is_new) = (&self.cluster, !dir.join("log").exists());
-        if is_new
+        if is_new && let Some(last) = self.last_data_dir() {
+            let found = if cluster.replica_name.is_some() { &mut warnings } else { &mut problems };
+            found.push(self.missing_data(&last));
+        } else if is_new
+            && !cluster.join
             && founding(cluster.founding_order.as_deref(), &cluster.seed_file).is_ok_and(|f| has_ended(&f))
         {
             let wrong = "the bootstrap marker has expired and the data directory is empty: this replica will wait for an existing cluster";
@@ -55,6 +59,31 @@ impl Config {
         }
         self.check_ports(&mut problems);
         (problems, warnings)
+    }
+
+    /// Returns where this replica last had its data, if that is known.
+    fn last_data_dir(&self) -> Option<PathBuf> {
+        MarkerUsage::of(self).last_data_dir().or_else(|| {
+            // Earlier versions and restores leave no record, so look where `muxd init` puts the data.
+            let default = self.cluster.seed_file.with_file_name("data");
+            let is_own = DataDirOwner::read(&default).is_none_or(|owner| owner == DataDirOwner::of(self));
+            (is_own && default.join("log").exists()).then_some(default)
+        })
+    }
+
+    fn missing_data(&self, last: &Path) -> Problem {
+        let (dir, last) = (self.raft.data_dir.display(), last.display());
+        let wrong = format!("{dir} has no data, but this replica last ran with its data in {last}");
+        let if_lost = if self.cluster.replica_name.is_some() {
+            "the replica will rejoin by itself"
+        } else {
+            "the replica must join under a new id (muxd add-replica)"
+        };
+        let remedy = format!(
+            "move or mount the data here, or set raft.data_dir to where it is. If it is lost, {if_lost}. If a majority has \
+             lost its data, restore a backup (muxd restore)"
+        );
+        Problem { is_missing: true, ..Problem::new("raft.data_dir", wrong, remedy) }
     }
 
     fn check_ports(&self, problems: &mut Vec<Problem>) {

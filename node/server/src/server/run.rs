@@ -26,7 +26,7 @@ use muxd_replica::NodeWiring;
 use muxd_replica::certificates::{CertificateInstaller, CertificateStore, Listeners, TlsFiles};
 use muxd_replica::config::{Config, DataDirOwner, Security};
 use muxd_replica::definition::{self, DefinitionGauges};
-use muxd_replica::founding_order::ENDED;
+use muxd_replica::founding_order::{ENDED, MarkerUsage};
 use muxd_replica::joined::{JoinedMacaroons, JoinedNet};
 use muxd_replica::kubernetes::{self, BootstrapRecord};
 use muxd_replica::shutdown::{self, step};
@@ -158,6 +158,9 @@ async fn start(
         Replica::start_awaiting_proxies(of_replica, wiring, level_hold).await.map_err(start_error)?;
     replica.fit_to_volume();
     note_owner(&config).await;
+    if record.is_none() {
+        tokio::spawn(MarkerUsage::of(&config).record(replica.status()));
+    }
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
     let met = VerifiedNodes::kept_in(&config.raft.data_dir);
     let of_node = NodeConfig::of(&config, &keys);
@@ -165,7 +168,7 @@ async fn start(
     let wiring = NodeWiring { lnd: net.clone(), clock, met, webhooks, ..NodeWiring::default() };
     let keyring = config.keyring(Arc::clone(&keys));
     let node = Node::start_with_keyring(of_node, security.clone(), keyring, consensus, readiness, wiring);
-    let node = node.await.map_err(RunError::Config)?.with_backup_time_in(&config.raft.data_dir);
+    let node = node.await.map_err(RunError::Config)?.with_files_in(&config.raft.data_dir);
     let joins = node.serve_joins(net);
     let alarms = node.context().export_alarms(security.monitoring, gauge);
     let _tasks = (kubernetes::spawn(node.links().zones(), record, replica.status()), joins);
