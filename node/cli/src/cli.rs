@@ -13,6 +13,8 @@ mod proxy;
 mod restore;
 mod setup;
 
+pub(crate) use restore::write_recovery_file;
+
 use crate::arguments::parse;
 use crate::formats::Formats;
 use anyhow::{Context as _, anyhow, bail};
@@ -194,7 +196,8 @@ struct AddReplicaArgs {
     /// Id of the new replica. It must never have been used in this cluster.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     id: u16,
-    /// Address at which the other replicas reach the new replica.
+    /// Address at which the other replicas reach the new replica. With the address of an earlier replica, the new one
+    /// replaces it, and gets its ports, names, zone and settings.
     #[arg(long, value_name = "HOST:PORT")]
     raft_address: Option<String>,
     /// Raft listen address.
@@ -297,9 +300,15 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
     let warnings = std::mem::take(&mut examined.warnings);
     let (config, security) = match examined.into_parts() {
         Ok(parts) => parts,
-        // A VPN's address may not be up yet, so the supervisor must try again.
+        // A VPN's address or the data's volume may not be up yet, so the supervisor must try again.
         Err(error)
-            if error.is_only_missing(&["raft.listen", "api.listen", "metrics.listen", "lnurl.listen"]) =>
+            if error.is_only_missing(&[
+                "raft.data_dir",
+                "raft.listen",
+                "api.listen",
+                "metrics.listen",
+                "lnurl.listen",
+            ]) =>
         {
             return fatal_error(&error.to_string());
         }
@@ -479,7 +488,11 @@ fn create_replica_files(args: &AddReplicaArgs) -> anyhow::Result<()> {
         api: args.api_listen.is_some(),
         metrics: args.metrics_listen.is_some(),
     };
-    plan.fit_to_join_files(fixed).map_err(anyhow::Error::msg)?;
+    let replaces =
+        args.raft_address.is_some() && plan.inherit(FixedPorts { raft: args.raft_listen.is_some(), ..fixed });
+    if !replaces {
+        plan.fit_to_join_files(fixed).map_err(anyhow::Error::msg)?;
+    }
     let added = add_replica(&plan).map_err(anyhow::Error::msg)?;
     print(&next_steps_of_added(&added))
 }

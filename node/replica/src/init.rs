@@ -17,6 +17,7 @@ mod ports;
 mod recovery_file;
 mod render;
 mod renewal;
+mod replacement;
 mod restored_files;
 
 pub use add_replica::{AddReplica, AddedReplica, add_replica, next_steps_of_added};

@@ -125,6 +125,13 @@ impl Replica {
         })
     }
 
+    /// Makes the next start use the files of the replica `id`, which has taken over this one's addresses.
+    pub fn replace_with(&mut self, id: u64) {
+        (self.id, self.name) = (id, format!("replica-{id}"));
+        self.dir.set_file_name(&self.name);
+        self.config = self.dir.join("muxd.toml");
+    }
+
     pub(super) fn restart(&mut self, executable: &Executable) -> Result<(), ProcessError> {
         let place = (&self.spot, self.logs.as_path());
         self.process = launch(&self.name, executable, &self.start_as, &self.config, place)?;

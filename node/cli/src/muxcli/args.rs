@@ -118,6 +118,8 @@ pub enum Command {
     /// Create, show, list, export, watch, settle or cancel invoices.
     #[command(subcommand)]
     Invoice(InvoiceCommand),
+    /// Find invoices and outgoing payments by hash, preimage, payment request, description, amount or time.
+    Search(super::search::SearchArgs),
     /// Create, list or disable BOLT 12 offers, or fetch a payment request for one.
     #[command(subcommand)]
     Offer(OfferCommand),
@@ -179,8 +181,8 @@ pub enum Command {
     Keys(KeysCommand),
     /// Shut down a replica gracefully, after transferring its LND streams and leadership.
     ///
-    /// Drains the replica that --config or --rpc refers to, and returns when it can be started again. The replica exits
-    /// when --timeout expires, even if the transfer is incomplete.
+    /// Drains the replica that --config or --rpc refers to, and returns when it can be started again. If both are set,
+    /// they must agree. The replica exits when --timeout expires, even if the transfer is incomplete.
     Drain {
         /// Drain even if the cluster would lose its quorum, or if that cannot be determined. Without a quorum, no
         /// payment is decided until the replica is back.
@@ -279,6 +281,10 @@ pub enum BackupCommand {
 /// `muxcli restore …`
 #[derive(Debug, Subcommand)]
 pub enum RestoreCommand {
+    /// Wait until a restored cluster serves, save its first backup, and reconcile its outgoing payments.
+    ///
+    /// It waits up to two minutes for a quorum and for the undetermined HTLCs, and lists the gaps that remain.
+    Finish(super::restore::FinishArgs),
     /// Stop waiting for LND to report on the HTLCs that are still undetermined.
     ///
     /// An HTLC that was settled after the backup may then be failed, and its funds lost. Use this command only if the
@@ -347,6 +353,9 @@ pub enum MemberCommand {
         /// Keep the replica as a learner, which replicates the Raft log but does not vote.
         #[arg(long)]
         learner: bool,
+        /// First remove the unreachable member that has this address, and give its zone to the new replica.
+        #[arg(long)]
+        replace: bool,
     },
     /// Promote a learner that has caught up to voter.
     Promote {
@@ -401,7 +410,7 @@ fn replica(text: &str) -> anyhow::Result<u64> {
 /// `muxcli htlc …`
 #[derive(Debug, Subcommand)]
 pub enum HtlcCommand {
-    /// List HTLCs.
+    /// List the current HTLCs, and the latest ones that were refused.
     List {
         /// List only the HTLCs of the invoice with this payment hash.
         #[arg(long, value_parser = parse_hash)]

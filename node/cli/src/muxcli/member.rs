@@ -1,13 +1,14 @@
 //! `muxcli member` and `muxcli cluster`.
 
 use super::args::MemberCommand;
-use super::connect::Client;
+use super::connect::{Client, DefinitionApi};
 use super::desired_members;
+use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{self, json, note, render, table};
 use mux_proto::mux::v1::{
     AddMemberRequest, FoundClusterRequest, ListMembersRequest, ListMembersResponse, MemberInfo,
-    PromoteMemberRequest, RemoveMemberRequest, WantedMember,
+    PromoteMemberRequest, RemoveMemberRequest, ReplicaZone, UpdateDefinitionRequest, WantedMember,
 };
 use serde_json::{Value, json as value};
 use std::time::Duration;
@@ -33,15 +34,18 @@ pub(super) async fn run(
             Ok(if as_json { json(&to_json(&list)) } else { to_text(&list) })
         }
         MemberCommand::Want(args) => desired_members::run(client, &args, false, as_json).await,
-        MemberCommand::Add { id, address, learner } => {
+        MemberCommand::Add { id, address, learner, replace } => {
+            let former = if replace { remove_former(client, id, &address).await? } else { None };
             let message = AddMemberRequest { id, address, wait_and_promote: false };
             let request = client.request_within(message, CHANGE_TIMEOUT);
             let added = client.cluster().add_member(request).await.map_err(Failure::of_write)?.into_inner();
-            if learner {
-                return Ok(changed(id, "learns", "was added as a learner", &added.warnings, as_json));
+            let warnings = if learner { Ok(added.warnings) } else { promote_when_ready(client, id).await };
+            if let Some(former) = former {
+                keep_zone(client, id, former.zone).await;
             }
-            let warnings = promote_when_ready(client, id).await?;
-            Ok(changed(id, "votes", "is now a voter", &warnings, as_json))
+            let (result, text) =
+                if learner { ("learns", "was added as a learner") } else { ("votes", "is now a voter") };
+            Ok(changed(id, result, text, &warnings?, as_json))
         }
         MemberCommand::Promote { id } => {
             let warnings = promote(client, id).await.map_err(Failure::of_write)?;
@@ -67,6 +71,44 @@ pub(super) async fn found_cluster(client: &Client, as_json: bool) -> Result<Stri
     let request = client.request_within(FoundClusterRequest {}, client.timeout_or(CHANGE_TIMEOUT));
     client.cluster().found_cluster(request).await.map_err(Failure::of_write)?;
     Ok(render(as_json, &value!({ "result": "is founded" }), "the cluster was bootstrapped\n"))
+}
+
+/// Removes the member that has the address of the new replica `id`, if there is one, and returns it.
+async fn remove_former(client: &Client, id: u64, address: &str) -> Result<Option<MemberInfo>, Failure> {
+    let members = list(client).await.map_err(Failure::of_read)?.members;
+    let is_known = members.iter().any(|member| member.id == id);
+    let Some(former) = members.into_iter().find(|member| member.address == address && member.id != id) else {
+        return Ok(None);
+    };
+    if is_known {
+        return Err(Failure::Refused(format!(
+            "replica {id} is already a member: give the new replica an unused id"
+        )));
+    }
+    if former.reachable {
+        return Err(Failure::Unavailable(format!(
+            "replica {} still answers at {address}: check the address, or stop that replica and repeat the command",
+            former.id
+        )));
+    }
+    let request = client.request_within(RemoveMemberRequest { id: former.id, force: false }, CHANGE_TIMEOUT);
+    client.cluster().remove_member(request).await.map_err(Failure::of_write)?;
+    note(&format!("replica {} was removed", former.id));
+    Ok(Some(former))
+}
+
+/// Gives a replica the zone of the member that it replaces, which may have changed since its files were written.
+async fn keep_zone(client: &mut Client, id: u64, zone: String) {
+    let members = list(client).await.unwrap_or_default().members;
+    if zone.is_empty() || members.iter().any(|member| member.id == id && member.zone == zone) {
+        return;
+    }
+    let remedy = format!("run `muxcli settings --zone {id}={zone}`");
+    let request =
+        UpdateDefinitionRequest { lnurl_domain: None, zones: vec![ReplicaZone { replica_id: id, zone }] };
+    if let Err(why) = client.call(CallEffect::Idempotent, request, DefinitionApi::update_definition).await {
+        output::warn(&[format!("replica {id} did not get its predecessor's zone ({why}): {remedy}")]);
+    }
 }
 
 /// Describes when the process of a removed replica exits.

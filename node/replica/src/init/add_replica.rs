@@ -5,9 +5,11 @@ use super::files::{FileVisibility, new_dir, write_new};
 use super::join::check_reachable;
 use super::pki::{API_CA_KEY, CertificateAuthority, covers, self_signed_api_certificate};
 use super::ports::{FixedPorts, Machine, UsedPorts};
+use super::replacement::AddressHolders;
 use super::{InitError, ReplicaFiles, ReplicaPlan, file_error, render};
 use crate::config::Config;
 use crate::credentials::KEY_FILE;
+use crate::founding_order::{FILE as ORDER_FILE, expired_order};
 use mux_raft::text_file;
 use muxd_front_node::join::JoinFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +66,7 @@ pub struct AddedReplica {
     pub files: ReplicaFiles,
     /// The address at which the other replicas reach the new one.
     pub raft_address: String,
-    /// Whether the replica got its own API certificate, because the shared one does not cover its host.
+    /// Whether the replica got its own API certificate, because the shared one does not cover `hosts`.
     pub own_api_cert: bool,
 }
 
@@ -86,8 +88,8 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let raft = authority.replica_certificate(replica.id, replica.raft_hosts(hosts))?;
     let base = like.parent().unwrap_or_else(|| Path::new("."));
     let api_hosts = api_hosts(replica, hosts);
-    let former = read(&base.join("api.pem")).ok().zip(read(&base.join("api.key")).ok());
-    let (api, own_api_cert) = match former.filter(|(cert, _)| covers(cert, &api_hosts)) {
+    // Some clients accept only the shared certificate, so the replica gets another only for a name that was asked for.
+    let (api, own_api_cert) = match shared_api_pair(&like).filter(|(cert, _)| covers(cert, hosts)) {
         Some(pair) => (pair, false),
         None => {
             let pair = match Some(dir.join(API_CA_KEY)).filter(|key| key.exists()) {
@@ -102,7 +104,6 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let has_seed_command =
         security("seed_command").is_some_and(|words| words.as_array() != Some(&Vec::new()));
     let seed = if has_seed_command { None } else { Some(read(&dir.join("seed"))?) };
-    let client_ca = security("client_ca").and_then(toml::Value::as_str);
     let macaroon = dir.join("admin.macaroon");
     let macaroon = std::fs::read(&macaroon).map_err(file_error(&macaroon))?;
 
@@ -110,7 +111,9 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
         InitError::NotEmpty(dir) => InitError::Taken(dir),
         error => error,
     })?;
-    let config = write_new(&own, "muxd.toml", config(&template, replica).as_bytes(), FileVisibility::Public)?;
+    let text = config(&template, &table, replica, &AddressHolders::of(dir, replica.id));
+    let config = write_new(&own, "muxd.toml", text.as_bytes(), FileVisibility::Public)?;
+    write_new(&own, ORDER_FILE, expired_order().as_bytes(), FileVisibility::Public)?;
     if let Some(seed) = seed {
         write_new(&own, "seed", seed.as_bytes(), FileVisibility::Secret)?;
     }
@@ -128,10 +131,17 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
         let content = std::fs::read(&from).map_err(file_error(&from))?;
         write_new(&own, &file, &content, FileVisibility::Secret)?;
     }
-    if let Some(file) = client_ca.filter(|file| !file.contains('/') && !own.join(file).exists()) {
-        write_new(&own, file, read(&base.join(file))?.as_bytes(), FileVisibility::Public)?;
+    let written = parse(&config, &text)?;
+    for (section, key) in
+        [("security", "client_ca"), ("webhooks", "tls_ca"), ("api", "tls_cert"), ("api", "tls_key")]
+    {
+        let file = setting(&written, section, key);
+        if let Some(file) = file.filter(|file| !file.contains('/') && !own.join(file).exists()) {
+            let secrecy = if key == "tls_key" { FileVisibility::Secret } else { FileVisibility::Public };
+            write_new(&own, file, read(&base.join(file))?.as_bytes(), secrecy)?;
+        }
     }
-    let data_dir = own.join("data");
+    let data_dir = own.join(setting(&written, "raft", "data_dir").unwrap_or("data"));
     let files = ReplicaFiles { id: replica.id, dir: own, config, data_dir };
     Ok(AddedReplica { files, raft_address: replica.raft_address.clone(), own_api_cert })
 }
@@ -140,11 +150,18 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
 #[must_use]
 pub fn next_steps_of_added(added: &AddedReplica) -> String {
     let AddedReplica { files, raft_address, own_api_cert } = added;
+    let former = files.dir.parent().and_then(|dir| AddressHolders::of(dir, files.id).at(raft_address));
+    let mut details = former.map(|id| format!("It replaces replica {id}.\n")).unwrap_or_default();
+    if let Ok(config) = Config::parse(&files.config, &[]) {
+        let (api, metrics) = (config.api.listen, config.metrics.listen);
+        details.push_str(&format!("It serves the API on {api}, and metrics on {metrics}.\n"));
+    }
+    let flag = if former.is_some() { " --replace" } else { "" };
     let mut text = format!(
-        "Replica {id} is in {dir}\n\n\
+        "Replica {id} is in {dir}\n{details}\n\
          1. Copy that directory to the replica's machine, and start the replica there:\n     muxd run --config {config}\n\
          2. Add it through any running replica. It catches up on the Raft log and then becomes a voter:\n     \
-         muxcli --config .../muxd.toml member add {id} {raft_address}\n",
+         muxcli --config .../muxd.toml member add {id} {raft_address}{flag}\n",
         id = files.id,
         dir = files.dir.display(),
         config = files.config.display(),
@@ -158,6 +175,17 @@ pub fn next_steps_of_added(added: &AddedReplica) -> String {
             files.dir.join("api.pem").display()
         ));
     }
+    let (dir, host) = (files.dir.parent().unwrap_or(&files.dir).display(), super::plan::host(raft_address));
+    let renew = format!("\n     muxcli certificates renew --dir {dir} --host {host}\n");
+    if *own_api_cert {
+        text += &format!(
+            "   Or give all replicas one certificate, for clients that compare the whole chain:{renew}"
+        );
+    } else if read(&files.dir.join("api.pem")).is_ok_and(|cert| !covers(&cert, std::slice::from_ref(&host))) {
+        text += &format!(
+            "3. The API certificate does not list {host}. If a client checks that name, add it:{renew}"
+        );
+    }
     text
 }
 
@@ -165,23 +193,32 @@ fn check(replica: &ReplicaPlan, like: &toml::Table) -> Result<(), InitError> {
     let cluster = like.get("cluster");
     let number = replica.id.to_string();
     let founders = cluster.and_then(|cluster| cluster.get("initial_members")).and_then(|m| m.as_table());
-    let taken = founders.is_some_and(|founders| {
-        founders.contains_key(&number)
-            || founders.values().any(|address| address.as_str() == Some(&replica.raft_address))
-    });
-    if replica.id == 0 || taken {
-        let text = format!(
-            "replica {number} at {}: the id is 0, or an initial member has this id or address; choose another, because \
-             ids are never reused",
-            replica.raft_address
-        );
-        return Err(InitError::Plan(text));
+    if replica.id == 0 || founders.is_some_and(|founders| founders.contains_key(&number)) {
+        return Err(InitError::Plan(format!(
+            "replica {number}: the id is 0, or an initial member has it; choose another, because ids are never reused"
+        )));
+    }
+    let mut members = founders.into_iter().flatten();
+    let at_address = members.find(|(_, address)| address.as_str() == Some(&replica.raft_address));
+    if let Some((name, _)) = at_address.filter(|(key, _)| key.parse::<u64>().is_err()) {
+        return Err(InitError::Plan(format!(
+            "{name} has this address, and a named replica needs no new files: start it with an empty data directory"
+        )));
     }
     Ok(())
 }
 
-/// Returns the template configuration with the replica-specific values replaced.
-fn config(template: &str, replica: &ReplicaPlan) -> String {
+fn setting<'t>(config: &'t toml::Table, section: &str, key: &str) -> Option<&'t str> {
+    config.get(section)?.get(key)?.as_str()
+}
+
+/// Returns the values in which the replica's configuration differs from the template, by section and key.
+fn own_values(
+    template: &str,
+    table: &toml::Table,
+    replica: &ReplicaPlan,
+    holders: &AddressHolders,
+) -> BTreeMap<(&'static str, &'static str), String> {
     let quoted = |text: String| render::quoted(&text);
     let file = |name: &str| render::quoted(name);
     let mut values: BTreeMap<(&str, &str), String> = BTreeMap::from([
@@ -198,6 +235,34 @@ fn config(template: &str, replica: &ReplicaPlan) -> String {
         (("api", "tls_key"), file("api.key")),
         (("metrics", "listen"), quoted(replica.metrics_listen.to_string())),
     ]);
+    let cluster = |key: &str| table.get("cluster")?.get(key);
+    let members = cluster("initial_members").and_then(toml::Value::as_table);
+    let is_own = |address: &toml::Value| address.as_str() == Some(&replica.raft_address);
+    let has_lines = template.lines().any(|line| line.starts_with("[cluster.initial_members]"));
+    if has_lines && members.is_some_and(|members| members.values().any(is_own)) {
+        values.insert(("cluster", "join"), "false".into());
+    }
+    let like = cluster("replica_id").map(ToString::to_string).unwrap_or_default();
+    if holders.at(&replica.raft_address).is_some_and(|former| former.to_string() == like) {
+        values
+            .retain(|key, _| ![("raft", "data_dir"), ("api", "tls_cert"), ("api", "tls_key")].contains(key));
+    } else if setting(table, "raft", "data_dir").is_some_and(|dir| dir.starts_with('/'))
+        && !replica.raft_listen.ip().is_loopback()
+        && members.into_iter().flat_map(toml::Table::values).filter_map(toml::Value::as_str).all(|address| {
+            address == replica.raft_address || Machine::of(address) != Machine::of(&replica.raft_address)
+        })
+    {
+        // The replica has a machine of its own, so the path is free there.
+        values.remove(&("raft", "data_dir"));
+    }
+    values
+}
+
+/// Returns the template configuration with the replica-specific values replaced.
+fn config(template: &str, table: &toml::Table, replica: &ReplicaPlan, holders: &AddressHolders) -> String {
+    let mut values = own_values(template, table, replica, holders);
+    let quoted = |text: String| render::quoted(&text);
+    let listed = |key: &str| table.get("cluster")?.get("initial_members")?.get(key)?.as_str();
     let mut zone =
         (!replica.zone.is_empty()).then(|| format!("{} = {}\n", replica.id, quoted(replica.zone.clone())));
     if template.lines().any(|line| line.starts_with("initial_zone")) {
@@ -213,6 +278,16 @@ fn config(template: &str, replica: &ReplicaPlan) -> String {
             section = line.trim_start_matches('[').split(']').next().unwrap_or_default();
         }
         let key = line.split_once('=').map(|(key, _)| key.trim()).unwrap_or_default();
+        // List the successor of each replaced member, so that the new replica finds the cluster when all are replaced.
+        if section == "cluster.initial_members"
+            && key.parse::<u64>().is_ok()
+            && let Some(address) = listed(key)
+        {
+            let holder = if address == replica.raft_address { Some(replica.id) } else { holders.at(address) };
+            let key = holder.map_or_else(|| key.to_owned(), |id| id.to_string());
+            text.push_str(&format!("{key} = {}\n", render::quoted(address)));
+            continue;
+        }
         match values.remove(&(section, key)) {
             Some(value) => text.push_str(&format!("{key} = {value}\n")),
             None => text.push_str(&format!("{line}\n")),
@@ -263,6 +338,17 @@ fn front_node_files(like: &toml::Table) -> BTreeSet<String> {
     }
     let beside = |name: &&str| Path::new(name).components().count() == 1;
     files.into_iter().flatten().filter_map(|file| file.as_str()).filter(beside).map(str::to_owned).collect()
+}
+
+/// Returns the API certificate and key next to a configuration, or those that a renewal has put in their place.
+fn shared_api_pair(like: &Path) -> Option<(String, String)> {
+    let store = Config::parse(like, &[]).ok().map(|config| config.certificate_store());
+    let [cert, key] = ["api.pem", "api.key"].map(|name| {
+        let path = like.with_file_name(name);
+        let bytes = store.as_ref().map_or_else(|| std::fs::read(&path), |store| store.read(&path)).ok()?;
+        Some(text_file::text(&bytes).ok()?.into_owned())
+    });
+    cert.zip(key)
 }
 
 fn api_hosts(replica: &ReplicaPlan, further: &[String]) -> Vec<String> {

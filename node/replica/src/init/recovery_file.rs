@@ -119,7 +119,10 @@ impl RecoveryFile {
                 ));
                 continue;
             };
+            // A replica at the address of an earlier one has replaced it.
+            file.members.retain(|_, earlier| *earlier != address);
             file.members.insert(id.to_string(), address);
+            file.replicas.retain(|earlier| file.members.contains_key(&earlier.id.to_string()));
             file.replicas.push(replica.clone());
         }
         if file.replicas.is_empty() {
@@ -272,7 +275,7 @@ impl RecoveryFile {
 }
 
 impl StoredReplica {
-    fn collect(path: &Path, warnings: &mut Vec<String>) -> Result<Self, InitError> {
+    pub(super) fn collect(path: &Path, warnings: &mut Vec<String>) -> Result<Self, InitError> {
         let bytes = std::fs::read(path).map_err(file_error(path))?;
         let config = text_file::text(&bytes).ok().and_then(|text| text.parse::<Table>().ok());
         let mut config =
@@ -310,7 +313,7 @@ impl StoredReplica {
         listener(self.text(section, "listen")?).ok()
     }
 
-    fn initial_members(&self) -> impl Iterator<Item = (ReplicaId, String)> {
+    pub(super) fn initial_members(&self) -> impl Iterator<Item = (ReplicaId, String)> {
         let members =
             self.config.get("cluster").and_then(|cluster| cluster.get("initial_members")?.as_table());
         let id = |key: &str| key.parse().ok().or_else(|| first_id(key).ok());
@@ -322,7 +325,7 @@ impl StoredReplica {
 
     /// The configuration of a replica that was added later lacks its address, but `muxd add-replica` put its host into its
     /// certificate.
-    fn address(&self) -> Option<String> {
+    pub(super) fn address(&self) -> Option<String> {
         self.initial_members().find(|(id, _)| *id == self.id).map(|(_, address)| address).or_else(|| {
             let mut hosts = pki::hosts_of(&String::from_utf8_lossy(&self.file_at("raft", "tls_cert")?));
             hosts.retain(|host| !host.starts_with(&format!("replica-{}", self.id)));

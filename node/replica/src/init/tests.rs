@@ -1,4 +1,5 @@
 mod join_files;
+mod replacement;
 
 use super::*;
 use crate::config::{Config, Endpoint, FrontNode};
@@ -155,11 +156,9 @@ fn an_added_replica_gets_the_clusters_settings_and_its_own_id_and_ports() {
     assert!(matches!(add(replica(2)), Err(InitError::Plan(_))), "a number is never used again");
     let elsewhere = ReplicaPlan { raft_address: "zone-d.example:7401".into(), ..replica(5) };
     let added = add(elsewhere).unwrap();
-    assert!(added.own_api_cert, "the others' certificate does not name its host");
+    assert!(!added.own_api_cert && std::fs::read(added.files.dir.join("api.pem")).unwrap() == api);
     assert!(next_steps_of_added(&added).contains("member add 5 zone-d.example:7401"));
-    assert!(
-        next_steps_of_added(&added).contains("replica-5/api.pem to the api.pem of each client that pins")
-    );
+    assert!(next_steps_of_added(&added).ends_with("--host zone-d.example\n"));
     Config::load(&added.files.config, &[]).unwrap();
 }
 

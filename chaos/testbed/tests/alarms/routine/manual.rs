@@ -67,6 +67,12 @@ async fn enter_line(world: &mut TestCluster, line: &str) {
         ["muxd", "add-replica", .., "--id", id] => {
             Box::pin(world.cluster.start_another(id.parse().unwrap(), &[])).await.unwrap();
         }
+        ["muxd", "add-replica", .., "--id", id, "--raft-address", address] => {
+            Box::pin(run(world, &words)).await;
+            let former =
+                world.cluster.replicas.iter_mut().find(|replica| replica.raft.to_string() == address);
+            former.unwrap().replace_with(id.parse().unwrap());
+        }
         ["muxd", "run", ..] => {
             let at = configured.unwrap();
             if !world.cluster.replicas[at].process.is_running() {

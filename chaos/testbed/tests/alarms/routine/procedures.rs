@@ -105,19 +105,16 @@ fn features() -> Vec<Procedure> {
 
 /// The clients get the new files between two procedures.
 fn keys() -> Vec<Procedure> {
-    const OVERLAP: &[&str] = &["MuxGuaranteeOff"];
-    let step = |at| block(OPERATIONS, "Replace the keys", at);
-    let (tls, mut macaroons) = (step(0), step(1));
-    // The simulated LND has no root keys to delete.
-    macaroons.retain(|line| !line.starts_with("lncli "));
+    // Both reminders last until the procedure's last command.
+    const REMINDERS: &[&str] = &["MuxRecoveryFileOutdated", "MuxGuaranteeOff"];
+    let step = |name, at| Procedure::of_commands(name, block(OPERATIONS, "Replace the keys", at));
     vec![
         Procedure::of_section(OPERATIONS, "Renew a replica's certificates"),
-        Procedure::of_commands("Replace the keys: the Raft keys", tls[..1].to_vec()),
-        Procedure::of_commands("Replace the keys: the API's key", tls[1..].to_vec()),
-        Procedure::of_commands("Replace the keys: a front node's macaroons", macaroons),
-        Procedure::of_commands("Replace the keys: the overlap", [step(2), step(3)].concat())
-            .expecting(OVERLAP),
-        Procedure::of_commands("Replace the keys: the end of the overlap", step(4)).expecting(OVERLAP),
+        step("Replace the keys: the Raft keys", 0).expecting(&REMINDERS[..1]),
+        step("Replace the keys: the API's key and the overlap", 1).expecting(REMINDERS),
+        step("Replace the keys: a front node's macaroons", 2).expecting(REMINDERS),
+        step("Replace the keys: the clients' credentials", 3).expecting(REMINDERS),
+        step("Replace the keys: the end of the overlap", 4).expecting(REMINDERS),
     ]
 }
 
@@ -128,7 +125,8 @@ fn replicas() -> Vec<Procedure> {
     upgrade.extend(replaced(&block(OPERATIONS, "Upgrade", 1), "muxd.toml", "cluster/replica-2/muxd.toml"));
     let replacement = Procedure::new("Replace a replica", async |world| {
         world.cluster.replicas[1].process.terminate(SOON).await.unwrap();
-        enter(world, &section(OPERATIONS, "Replace a replica")).await;
+        let address = world.cluster.replicas[1].raft.to_string();
+        enter(world, &replaced(&section(OPERATIONS, "Replace a replica"), "127.0.0.1:7402", &address)).await;
     });
     vec![
         Procedure {

@@ -374,6 +374,9 @@ fn ports(base: &Path) -> BTreeMap<u64, u16> {
         }
         fs::write(base.join(format!("ports/{id}")), text).unwrap();
     }
+    // Replica 5 replaces replica 2.
+    fs::copy(base.join("ports/2"), base.join("ports/5")).unwrap();
+    raft_ports.insert(5, raft_ports[&2]);
     raft_ports
 }
 
