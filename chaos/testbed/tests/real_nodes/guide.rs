@@ -1,12 +1,16 @@
 //! Follows docs/getting-started.md word for word, with the LND nodes alice and carol, and the CLN node bob.
 //!
 //! The nodes run next to their chain and their payer. Their directories and LND's gRPC port appear on their machines at the
-//! usual places. `jobs` goes on with the routine jobs, in which bob can also be an LND.
+//! usual places. `jobs` goes on with the routine jobs, in which bob can also be an LND. `three_machines` and `lnmux`
+//! follow other guides on the same machines.
 
 mod jobs;
+mod lnmux;
 mod machines;
 mod page;
 mod shell;
+mod systemd;
+mod three_machines;
 
 use super::{
     Backend, CAPACITY, Cln, Lnd, Network, PAYER, PERMISSIONS, SendPayment, TIMEOUT, rpc, wait_until,

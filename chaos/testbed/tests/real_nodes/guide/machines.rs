@@ -13,7 +13,10 @@ const HOLD: &str = "echo ready && exec cat";
 const SCP: &str = r#"exec cp $(printf '%s\n' "$@" | sed 's|^\(.*\)\.example:|../\1/|')"#;
 
 /// The machines' `/etc/passwd`. It names no home directory, because `lncli` would prefer that to `HOME`.
-const PASSWD: &str = "root:x:0:0:::/bin/sh\n";
+const PASSWD: &str = "root:x:0:0:::/bin/sh\nmux:x:0:0:::/bin/sh\nlnd:x:0:0:::/bin/sh\n";
+
+/// The machines' `/etc/group`. A user namespace has only one id, so the services' users and groups share it.
+const GROUP: &str = "root:x:0:\nmux:x:0:\nlnd:x:0:\n";
 
 /// How many lines of each running command's output a failed test prints.
 const LOG_LINES: usize = 60;
@@ -31,6 +34,7 @@ impl Machines {
     pub async fn start(dir: PathBuf, names: &[&'static str], demo: &Executable) -> Self {
         fs::create_dir_all(dir.join("bin")).unwrap();
         fs::write(dir.join("passwd"), PASSWD).unwrap();
+        fs::write(dir.join("group"), GROUP).unwrap();
         fs::write(dir.join("forward.py"), include_str!("forward.py")).unwrap();
         let hosts: Vec<_> =
             names.iter().zip(1..).map(|(name, at)| format!("192.0.2.{at} {name}.example\n")).collect();
@@ -43,7 +47,8 @@ impl Machines {
         this.install("scp", SCP);
         let switch = format!(
             "unshare --map-root-user --net --mount sh -c 'mount --bind {0}/hosts /etc/hosts && \
-             mount --bind {0}/passwd /etc/passwd && ip link add switch up type bridge && {HOLD}'",
+             mount --bind {0}/passwd /etc/passwd && mount --bind {0}/group /etc/group && \
+             ip link add switch up type bridge && {HOLD}'",
             this.dir.display()
         );
         let switch = this.start_helper(&switch).await;
@@ -70,7 +75,7 @@ impl Machines {
         self.install("lncli", &format!("exec '{}' --network {network} \"$@\"", lncli.display()));
     }
 
-    fn install(&self, name: &str, script: &str) {
+    pub fn install(&self, name: &str, script: &str) {
         let file = self.dir.join("bin").join(name);
         fs::write(&file, format!("#!/bin/sh\n{script}\n")).unwrap();
         fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
@@ -92,6 +97,14 @@ impl Machines {
         self.start_helper(&format!("{forward} {socket} {outside}")).await;
         let inside = format!("{} {forward} {port} {socket}", enter(self.pids[machine]));
         self.start_helper(&inside).await;
+    }
+
+    /// Makes a port on a machine's loopback interface appear on the test's.
+    pub async fn expose(&mut self, machine: &str, port: u16, outside: u16) {
+        let forward = format!("python3 {}/forward.py", self.dir.display());
+        let socket = format!("{}/{machine}-{outside}.sock", self.dir.display());
+        self.start_helper(&format!("{} {forward} {socket} {port}", enter(self.pids[machine]))).await;
+        self.start_helper(&format!("{forward} {outside} {socket}")).await;
     }
 
     /// Runs a command line, and returns its output.
@@ -129,8 +142,8 @@ impl Machines {
     }
 
     fn daemon_index(&self, machine: &str) -> usize {
-        let prompt = format!("{machine}$ muxd ");
-        self.running.iter().position(|(line, _)| line.starts_with(&prompt)).unwrap()
+        let prompt = format!("{machine}$ ");
+        self.running.iter().position(|(line, _)| line.starts_with(&prompt) && line.contains("muxd ")).unwrap()
     }
 
     async fn start_helper(&mut self, line: &str) -> u32 {

@@ -37,7 +37,12 @@ impl Page {
     }
 
     pub fn lnd_conf(&self) -> &str {
-        self.blocks().find(|(_, language, _)| *language == "ini").unwrap().2
+        self.text_in("ini")
+    }
+
+    /// Returns the first block in a language.
+    pub fn text_in(&self, wanted: &str) -> &str {
+        self.blocks().find(|(_, language, _)| *language == wanted).unwrap().2
     }
 
     /// Returns a section's commands. Panics if the section edits a file, or has several commands in one line.
