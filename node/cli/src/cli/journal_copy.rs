@@ -21,6 +21,9 @@ impl FromStr for JournalDirectory {
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let parts = text.split_once('=').filter(|(alias, dir)| !alias.is_empty() && !dir.is_empty());
         let (alias, dir) = parts.context("use ALIAS=DIR, such as alice=/mnt/alice/journal")?;
+        if dir == "-" {
+            bail!(crate::arguments::NO_STREAM);
+        }
         let dir = PathBuf::from(dir);
         if is_in_tilde(&dir) {
             bail!("the path contains ~: {TILDE_REMEDY}");

@@ -39,7 +39,7 @@ pub enum DecommissionCommand {
     /// Otherwise it exits with code 1 after writing the records.
     Export {
         /// Create or replace this file once all records are read. Default: write them to standard output.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = crate::arguments::FILE_OR_STREAM)]
         output: Option<PathBuf>,
     },
 }

@@ -75,7 +75,7 @@ pub struct LedgerExportArgs {
     format: Option<FileFormat>,
     /// Create or replace this file once all rows are read. Default: write the rows to standard output, and the totals
     /// to standard error.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = crate::arguments::FILE_OR_STREAM)]
     output: Option<PathBuf>,
 }
 

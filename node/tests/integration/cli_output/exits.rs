@@ -19,7 +19,7 @@ async fn exit_codes_distinguish_refusals_usage_errors_unknown_outcomes_and_unava
 
     let (code, said) = fails(&server, &["invoice", "show", &unknown]).await;
     assert_eq!(code, 1, "refused: {said}");
-    assert!(said.starts_with("muxcli: no invoice 0000"), "{said}");
+    assert!(said.starts_with("muxcli: no invoice with this hash"), "{said}");
     for wrong in [
         vec!["invoice", "add", "5"],
         vec!["invoice", "show", "abc"],
@@ -70,6 +70,20 @@ async fn muxcli_takes_the_certificate_and_macaroon_from_a_replicas_config_file()
     let output = run(bare(&["status"])).await;
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("--config"), "it says what is missing");
+}
+
+#[tokio::test]
+async fn a_dash_is_never_taken_as_the_name_of_a_file() {
+    let (server, dir) = (Server::start().await, tempfile::tempdir().unwrap());
+    let (rpc, files) = (server.address.to_string(), &server.files);
+    for arguments in [&["backup", "save", "-"][..], &["bakemacaroon", "readonly", "--save-to", "-"]] {
+        let mut command = connecting(&rpc, &files.api_cert, &files.admin_macaroon, arguments);
+        command.current_dir(dir.path());
+        let output = run(command).await;
+        assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{arguments:?}");
+        assert_stderr(&output, "cannot be standard input or output");
+    }
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]
