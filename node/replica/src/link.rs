@@ -15,7 +15,8 @@
 //! * `supervisor` is the task of one link, and `core` is its HTLC logic.
 //! * `channel_verifier` finds the channels that may carry hold invoices, and `slot_reporter` records their HTLC slots.
 //! * `reach` calculates the liquidity that payers can use, and `view` gives it and the connection to the API.
-//! * `refusals` remembers the HTLCs that a link failed back. `journal` writes receipts to the proxy's journal.
+//! * `refusals` keeps the HTLCs that the links failed back, and `reasons` explains them.
+//! * `journal` writes receipts to the proxy's journal.
 //! * `start_check` lets the cluster serve once the proxies have confirmed its state.
 //! * `lnd_calls` has the LND calls other than the interceptor stream, and `spans` has the tracing spans.
 
@@ -29,6 +30,7 @@ mod links;
 mod lnd_calls;
 mod node_locks;
 mod reach;
+mod reasons;
 mod refusals;
 mod slot_reporter;
 mod spans;
@@ -45,6 +47,7 @@ pub use journal::{
 pub use links::Links;
 pub(crate) use lnd_calls::tips::old_block_age;
 pub use reach::{ListedChannel, NO_CHANNEL, PEERS_OFFLINE, Reach, Visibility};
-pub use refusals::RefusalCause;
+pub use reasons::of_decision as explain_failure;
+pub use refusals::RefusalHistory;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub use view::{FrontNodeView, NodeFacts, ProtectionGaps};

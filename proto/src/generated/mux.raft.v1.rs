@@ -2137,6 +2137,9 @@ pub struct ReportRequest {
     /// Whether the sender is shutting down gracefully, so that its absence is expected.
     #[prost(bool, tag = "90")]
     pub stopping: bool,
+    /// Requests at most this many `htlc_refusals` instead of alarms and links. A version before 0.10.0 ignores it.
+    #[prost(uint32, tag = "100")]
+    pub latest_refusals: u32,
 }
 /// A secret from `muxcli front-node join`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2157,6 +2160,9 @@ pub struct RelayResponse {
     pub joined_macaroons: ::prost::alloc::vec::Vec<JoinedMacaroon>,
     #[prost(message, repeated, tag = "3")]
     pub refusals: ::prost::alloc::vec::Vec<super::super::v1::TimelineEntry>,
+    /// Empty before version 0.10.0, which has only `refusals`.
+    #[prost(message, repeated, tag = "100")]
+    pub htlc_refusals: ::prost::alloc::vec::Vec<super::super::v1::HtlcRefusal>,
     #[prost(message, optional, tag = "4")]
     pub drained: ::core::option::Option<super::super::v1::DrainResponse>,
     #[prost(message, repeated, tag = "5")]

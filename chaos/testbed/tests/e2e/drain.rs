@@ -23,6 +23,19 @@ async fn a_drain_behind_proxies_completes() {
     drain_the_leader(true).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_for_one_replica_refuses_sources_that_name_different_ones() {
+    let mut world = TestCluster::start(|_| {}).await;
+    let (first, backup) = (world.cluster.replicas[0].grpc.to_string(), world.cluster.dir().join("backup"));
+    for command in [&["drain"][..], &["backup", "save", "--without-quorum", backup.to_str().unwrap()]] {
+        let said = world.try_cli(2, &[command, &["--rpc", &first]].concat()).await;
+        assert!(said.code == Some(2) && said.err.contains("leads to replica 1 of"), "{said:?}");
+    }
+    assert_eq!(world.json(2, &["status", "--rpc", &first]).await["replica_id"], 1);
+    world.cli(0, &["drain", "--force", "--rpc", &first]).await;
+    assert!(world.cluster.replicas[0].process.ended(SOON).await.unwrap().success());
+}
+
 async fn drain_the_leader(lnd_proxies: bool) {
     let mut world = TestCluster::start(|options| options.lnd_proxies = lnd_proxies).await;
     let leader = lead_at_alice(&mut world).await;

@@ -38,6 +38,7 @@ mod payments;
 mod proxy;
 mod readme_support;
 mod receipts;
+mod refusals;
 mod released_files;
 mod restore;
 mod security;

@@ -4,7 +4,7 @@ use super::cancel_invoice::payment_hash;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::invoices::page_size;
-use super::{RpcResult, view};
+use super::{RpcResult, refusals, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::machine::Command;
 use mux_raft::machine::model::Htlc;
@@ -45,7 +45,12 @@ pub(super) async fn list_htlcs(
         htlcs.truncate(limit);
     }
     let htlcs = htlcs.iter().map(view::htlc).collect();
-    Ok(Response::new(proto::ListHtlcsResponse { htlcs }))
+    let refusals = if request.only_unresolved {
+        Vec::new()
+    } else {
+        Box::pin(refusals::list(context, &request, limit)).await?
+    };
+    Ok(Response::new(proto::ListHtlcsResponse { htlcs, refusals }))
 }
 
 pub(super) async fn resolve_htlc(

@@ -20,6 +20,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
     let mut status = context.read_cluster(|state| proto::GetStatusResponse {
         cluster_id: view::bytes(&config.cluster_id),
         replica_id: raft.id,
+        member_slot: state.seat_of(raft.id),
         pub_key: view::bytes(&context.keys.node_pubkey().0),
         network: config.network.name().into(),
         leader: raft.leader.unwrap_or(0),

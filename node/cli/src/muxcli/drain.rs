@@ -1,7 +1,9 @@
 //! `muxcli drain`.
 
+use super::args::ConnectionArgs;
 use super::connect::Client;
 use super::failure::Failure;
+use super::one_replica;
 use super::output::{self, json, note};
 use mux_proto::mux::v1::DrainRequest;
 use muxd_api::handlers::REPLICA_STOPPED;
@@ -17,11 +19,17 @@ const RESERVE: Duration = Duration::from_secs(3);
 /// The sum of the time limits within which a replica exits after its handover, in every version.
 const EXIT_MAX: Duration = Duration::from_secs(4);
 
-pub(super) async fn run(client: &Client, force: bool, as_json: bool) -> Result<String, Failure> {
+pub(super) async fn run(
+    client: &Client,
+    target: &ConnectionArgs,
+    force: bool,
+    as_json: bool,
+) -> Result<String, Failure> {
     if client.has_several_replicas() {
         let text = "drain shuts down one replica, but --rpc (or MUXCLI_RPC) lists several: pass only the replica to drain";
         return Err(Failure::Usage(text.into()));
     }
+    one_replica::confirm(client, target).await?;
     let timeout = client.timeout_or(DRAIN_TIMEOUT);
     let timeout_secs = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX);
     let message = DrainRequest { timeout_secs, force };

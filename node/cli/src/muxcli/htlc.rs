@@ -5,6 +5,7 @@ use super::connect::{Client, ClusterApi};
 use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{json, render, short, table, yes};
+use super::refusals;
 use mux_proto::mux::v1::{GetStatusRequest, HtlcInfo, HtlcResolution, ListHtlcsRequest, ResolveHtlcRequest};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::amount::format_amount;
@@ -23,7 +24,12 @@ pub(super) async fn run(client: &mut Client, command: HtlcCommand, as_json: bool
             let wanted = ListHtlcsRequest { hash, only_unresolved: unresolved, limit, front_node };
             let answer = client.call(CallEffect::Reads, wanted, ClusterApi::list_htlcs).await?;
             let htlcs: Vec<_> = answer.htlcs.iter().map(to_json).collect();
-            Ok(render(as_json, &value!({ "htlcs": htlcs }), &to_table(&answer.htlcs)))
+            let refused: Vec<_> = answer.refusals.iter().map(refusals::to_json).collect();
+            let is_only_refused = htlcs.is_empty() && !refused.is_empty();
+            let current =
+                if is_only_refused { "No current HTLCs.\n".into() } else { to_table(&answer.htlcs) };
+            let text = current + &refusals::to_text(&answer.refusals);
+            Ok(render(as_json, &value!({ "htlcs": htlcs, "refusals": refused }), &text))
         }
         HtlcCommand::Resolve { node, chan_id, htlc_id, outcome } => {
             let resolution = match outcome {

@@ -1,7 +1,7 @@
 use super::assign;
 use super::journal::{DecisionSource, FenceVerdicts, FenceView, ReceiptSource, excuse_late_copies};
 use super::node_locks::NodeLocks;
-use super::refusals::{RecentRefusals, RefusedHtlc};
+use super::refusals::RefusalHistory;
 use super::start_check::confirm_state;
 use super::status::LinkPhase;
 use super::supervisor::{Supervisor, SupervisorContext};
@@ -21,6 +21,7 @@ use muxd_front_node::{FrontNodeConfig, LndClient};
 use muxd_lightning::screen::HtlcScreener;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -60,6 +61,7 @@ pub struct Links {
     node_locks: Arc<NodeLocks>,
     zones: Zones,
     verdicts: FenceVerdicts,
+    refusals: Arc<RefusalHistory>,
     draining: watch::Sender<bool>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -70,7 +72,6 @@ struct RunningLink {
     status: Arc<RwLock<LinkStatus>>,
     connection: CurrentConnection,
     decisions: DecisionSource,
-    refusals: RecentRefusals,
     stop: CancellationToken,
 }
 
@@ -119,6 +120,7 @@ impl Links {
             node_locks: Arc::default(),
             zones: Zones::new(config.assign.zones.clone()),
             verdicts: FenceVerdicts::default(),
+            refusals: Arc::default(),
             draining: watch::Sender::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -215,7 +217,6 @@ impl Links {
     fn start_link(&self, shared: &LinkDependencies, front: FrontNodeConfig) -> RunningLink {
         let status = Arc::new(RwLock::new(LinkStatus::new(front.node, &front.alias)));
         let (connection, stop) = (CurrentConnection::default(), self.stop.child_token());
-        let refusals = RecentRefusals::default();
         let receipts = ReceiptSource {
             node: front.node,
             key: shared.screener.journal_key(),
@@ -228,7 +229,7 @@ impl Links {
         let decisions =
             DecisionSource { receipts, screener: Arc::clone(&shared.screener), rescue: shared.config.rescue };
         let parts = SupervisorContext {
-            refusals: refusals.clone(),
+            refusals: Arc::clone(&self.refusals),
             decisions: decisions.clone(),
             front: front.clone(),
             config: Arc::clone(&shared.config),
@@ -246,7 +247,7 @@ impl Links {
                 Supervisor::run(parts, lock).await;
             }
         });
-        RunningLink { front, status, connection, decisions, refusals, stop }
+        RunningLink { front, status, connection, decisions, stop }
     }
 
     /// Returns this replica's view of every front node.
@@ -366,14 +367,16 @@ impl Links {
         }
     }
 
-    /// Returns the HTLCs with this hash that the links recently failed back, each with its front node's alias.
+    /// Returns the HTLCs that the links failed back.
     #[doc(hidden)]
-    pub fn refusals(&self, hash: &PaymentHash) -> Vec<(String, RefusedHtlc)> {
-        let running = self.running.read();
-        let of_link = |link: &RunningLink| -> Vec<_> {
-            link.refusals.of(hash).into_iter().map(|refused| (link.front.alias.clone(), refused)).collect()
-        };
-        running.values().flat_map(of_link).collect()
+    pub fn refusals(&self) -> &RefusalHistory {
+        &self.refusals
+    }
+
+    /// Keeps the refusals across restarts in this directory. Blocks.
+    #[doc(hidden)]
+    pub fn keep_refusals_in(&self, dir: &Path) {
+        self.tasks.spawn(Arc::clone(&self.refusals).keep_in(dir, self.stop.clone()));
     }
 
     /// Returns the settings with which this replica connects to each front node.

@@ -33,7 +33,7 @@ use super::lnd_calls::resolution_tasks::ResolutionTasks;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
 use super::lnd_calls::{claims, discounts, rescue};
 use super::node_locks::NodeLock;
-use super::refusals::RecentRefusals;
+use super::refusals::RefusalHistory;
 use super::slot_reporter::SlotReporter;
 use super::status::{LinkPhase, LinkStatus};
 use super::view::CurrentConnection;
@@ -114,7 +114,7 @@ pub(super) struct SupervisorContext {
     pub(super) wiring: NodeWiring,
     pub(super) status: Arc<RwLock<LinkStatus>>,
     pub(super) connection: CurrentConnection,
-    pub(super) refusals: RecentRefusals,
+    pub(super) refusals: Arc<RefusalHistory>,
     pub(super) decisions: DecisionSource,
     pub(super) draining: state_watch::Receiver<bool>,
     pub(super) stop: CancellationToken,

@@ -243,8 +243,9 @@ impl Node {
         self.context.certificates.get_or_init(|| Arc::new(installer));
     }
 
-    /// Keeps the time of the last backup in this directory.
-    pub(crate) fn with_backup_time_in(self, dir: &std::path::Path) -> Self {
+    /// Keeps the refused HTLCs and the time of the last backup in this directory.
+    pub(crate) fn with_files_in(self, dir: &std::path::Path) -> Self {
+        self.links.keep_refusals_in(dir);
         self.context.keep_backup_time_in(dir);
         self
     }

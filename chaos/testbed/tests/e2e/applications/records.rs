@@ -7,7 +7,7 @@ use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::{Msat, PaymentHash, Preimage};
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::payee::ForeignInvoice;
-use mux_testbed::payer::PaymentPlan;
+use mux_testbed::payer::{PaymentDefect, PaymentPlan};
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed, Network};
 use muxd_offers::offer::{self, OfferSpec};
 use serde_json::{Value, json};
@@ -104,6 +104,12 @@ impl Application {
         self.add_invoice("unseen", json!({ "stateless": true })).await;
         let canceled = self.add_invoice("canceled", json!({})).await;
         world.cluster.replicas[0].client.cancel(canceled, "").await.unwrap();
+        world
+            .pay(
+                PaymentPlan::new("late", &self.private["canceled.request"], 1)
+                    .deviating(PaymentDefect::Canceled),
+            )
+            .await;
         self.receive(world, "paid", json!({}), InvoiceState::Settled).await;
         self.receive(world, "stateless", json!({ "stateless": true }), InvoiceState::Settled).await;
         self.hold(world, "held").await;

@@ -1,12 +1,12 @@
 //! Calls to the other replicas, for what only each replica knows or can do, and the handler of such calls.
 
-use super::timeline;
 use crate::handlers::alarms;
 use crate::handlers::cancel_invoice::payment_hash;
 use crate::handlers::certificates;
 use crate::handlers::context::Context;
 use crate::handlers::credential_key;
 use crate::handlers::drain;
+use crate::handlers::refusals;
 use crate::handlers::view::bytes;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1::relay_request::Call;
@@ -103,6 +103,9 @@ impl RelayHandler for Context {
                 response.joined_macaroons =
                     self.joined.get().map(|joined| joined.store.all()).unwrap_or_default();
             }
+            Call::Report(ReportRequest { latest_refusals: limit @ 1.., .. }) => {
+                response.htlc_refusals = refusals::own(self, |history| history.latest(limit as usize));
+            }
             Call::Report(request) if request.credential_key => {
                 response.credential_key = Some(credential_key::report(self).await);
             }
@@ -125,7 +128,7 @@ impl RelayHandler for Context {
                     values.into_iter().map(|(key, fingerprint)| SettingFingerprint { key, fingerprint });
                 (response.settings, response.log_fingerprint) = (settings.collect(), log);
             }
-            Call::RefusalsOf(hash) => response.refusals = timeline::refusals(self, &payment_hash(&hash)?),
+            Call::RefusalsOf(hash) => refusals::report(self, &payment_hash(&hash)?, &mut response),
             Call::WebhookFailures(_) => {
                 response.webhook_failures =
                     self.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();

@@ -1,42 +1,30 @@
 //! One invoice's history. Events have no index by invoice, so this searches those between its creation and its end.
 
 use super::event_search::{BATCH, BATCHES_PER_CALL, sequence_before};
-use super::{reasons, replicas};
 use crate::handlers::cancel_invoice::payment_hash;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use crate::handlers::view;
-use mux_proto::mux::raft::v1::relay_request::Call;
+use crate::handlers::{refusals, view};
 use mux_proto::mux::v1::{GetInvoiceTimelineRequest, GetInvoiceTimelineResponse, TimelineEntry};
 use mux_raft::archive::ScopedCell;
 use mux_raft::machine::model::{Event, EventKind, FinalState, Invoice};
 use mux_raft::machine::{ArchiveUnreadable, State};
-use mux_raft::types::{PaymentHash, Scope};
-use muxd_replica::link::RefusalCause;
+use mux_raft::types::PaymentHash;
+use muxd_replica::link::explain_failure;
 
 /// The number of events after which a call returns, because junk parts can give an invoice any number of them.
 const EVENTS_PER_CALL: usize = 200;
-
-/// The number of refusals in a response. It has the latest ones.
-const REFUSALS_MAX: usize = 50;
 
 pub(super) async fn get_timeline(
     context: &Context,
     request: GetInvoiceTimelineRequest,
 ) -> Result<GetInvoiceTimelineResponse, ApiError> {
     let (hash, after) = (payment_hash(&request.hash)?, request.after_sequence);
-    // The links remember refusals by hash, whoever owns the invoice.
-    if context.scope() != Scope::Cluster && context.state_of(hash).await?.is_none() {
-        return Ok(GetInvoiceTimelineResponse { next_sequence: after, complete: true, ..Default::default() });
-    }
-    let (found, reports) = tokio::join!(
+    let (found, refusals) = tokio::join!(
         context.console_work(move |cell, _| search(cell, &hash, after)),
-        replicas::call_all(context, Call::RefusalsOf(request.hash))
+        refusals::of_invoice(context, hash)
     );
-    let (events, next_sequence, complete) = found?;
-    let mut refusals: Vec<_> = reports.into_values().flat_map(|report| report.refusals).collect();
-    refusals.sort_by_key(|refusal| refusal.time_ms);
-    refusals.drain(..refusals.len().saturating_sub(REFUSALS_MAX));
+    let ((events, next_sequence, complete), refusals) = (found?, refusals?);
     let events = context.read_cluster(|state| events.iter().map(|event| entry(state, event)).collect());
     Ok(GetInvoiceTimelineResponse { events, next_sequence, complete, refusals })
 }
@@ -99,7 +87,7 @@ fn entry(state: &State, event: &Event) -> TimelineEntry {
         EventKind::HtlcFinal { key, state: FinalState::OperatorLost } => {
             (Some(key), "An operator declared it lost.")
         }
-        EventKind::SetFailed { reason, .. } => (None, reasons::of_decision(reason)),
+        EventKind::SetFailed { reason, .. } => (None, explain_failure(reason)),
         EventKind::Voided => (None, "A restore canceled it, because it may have been paid after the backup."),
         _ => (None, ""),
     };
@@ -112,20 +100,4 @@ fn entry(state: &State, event: &Event) -> TimelineEntry {
         front_node: front_node.map(|front| front.alias.clone()).unwrap_or_default(),
         detail: detail.into(),
     }
-}
-
-/// Returns the invoice's HTLCs that this replica's links recently failed back.
-pub(super) fn refusals(context: &Context, hash: &PaymentHash) -> Vec<TimelineEntry> {
-    let refusals = context.running_links.get().map(|links| links.refusals(hash)).unwrap_or_default();
-    let entries = refusals.into_iter().map(|(front_node, refused)| TimelineEntry {
-        time_ms: refused.time_ms,
-        amount_msat: refused.amount_msat,
-        front_node,
-        detail: match refused.cause {
-            RefusalCause::Decided(reason) => reasons::of_decision(reason).into(),
-            RefusalCause::Invalid(cause) => reasons::of_rejection(cause).into(),
-        },
-        ..TimelineEntry::default()
-    });
-    entries.collect()
 }

@@ -74,7 +74,10 @@ impl Supervisor {
     fn send(&mut self, answer: HtlcResponse) {
         let Some(stream) = &self.stream else { return };
         self.metrics.answered(&answer);
-        self.parts.refusals.record(&answer, || self.parts.wiring.clock.wall_ms());
+        if matches!(answer.action, ResponseAction::Fail(_) | ResponseAction::Reject { .. }) {
+            let parts = &self.parts;
+            parts.consensus.state().read(|state| parts.refusals.record(&answer, &parts.front, state));
+        }
         if !matches!(answer.action, ResponseAction::Resume) {
             spans::answered(&self.parts.front, &answer);
         }

@@ -5,7 +5,9 @@ use muxd_lightning::screen::RejectCause;
 
 const WRONG_SECRET: &str = "The payment secret is not the invoice's. This is usually a probe.";
 
-pub(super) fn of_decision(reason: FailReason) -> &'static str {
+/// Explains the decision to fail an HTLC or a set.
+#[doc(hidden)]
+pub fn of_decision(reason: FailReason) -> &'static str {
     match reason {
         FailReason::MppTimeout => {
             "The remaining parts did not arrive in time, or the part gave way to a larger one."
