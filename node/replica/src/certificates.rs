@@ -1,8 +1,8 @@
 //! A replica's side of `muxcli certificates renew`. `init::renewal` is the side that has the CA keys.
 //!
 //! The two sides trust neither the API nor a relaying replica. A replica signs its report with its Raft key, and carries
-//! out only an order that the Raft CA has signed. No private key leaves its machine. An order can also deliver the
-//! credential keys, encrypted to a one-time key from the report.
+//! out only an order that the Raft CA has signed. No private key leaves the replica. An order can deliver the API's
+//! shared key or the credential keys, encrypted to a one-time key from the report.
 //!
 //! * `x509`: reads certificates. `signature`: signs reports and orders.
 //! * `store`: the renewed files in the data directory. `installer`: reports, and carries out orders.

@@ -201,6 +201,8 @@ fn a_cluster_with_a_self_signed_certificate_changes_to_a_ca_only_when_its_client
         (&["--clients-updated", "--replace-keys"][..], 2, "cannot be used with"),
         (&["--dir", "replica-1"][..], 2, "there is no ca.key in replica-1"),
         (&["--macaroon", "readonly.macaroon"][..], 1, "no replica can be renewed"),
+        (&["--host", "pay.example", "--replace-keys"][..], 2, "cannot be used with"),
+        (&["--host", "pay.example"][..], 1, "together with --clients-updated"),
         (&["--clients-updated"][..], 0, "replace the Secret now"),
     ] {
         let output = cluster.renew(flags);

@@ -87,6 +87,7 @@ pub(super) async fn report(
             .read_cluster(|state| status.members.keys().map(|id| (*id, state.seat_of(*id))).collect()),
         nonce: request.nonce,
         endpoints,
+        accepts_api_key: true,
         // TLS checks dates against the system's clock.
         now_ms: SystemClock::new().wall_ms(),
         ..Default::default()

@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use futures::future::join_all;
 use mux_proto::mux::v1::{GetCertificatesRequest, GetCertificatesResponse, InstallCertificatesRequest};
+use muxd_common::input::address::host;
 use muxd_common::time::format_ms;
 use muxd_replica::init::{
     ApiIssuer, CertificateConnection, Renewal, RenewalMode, api_addresses, renew_certificates,
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 pub enum CertificatesCommand {
     /// Renew the certificates of every replica, without a restart. Safe to repeat.
     ///
-    /// The API's certificate lasts as long as its CA, and stays until you pass --clients-updated.
+    /// The API's certificate lasts as long as its CA, and stays until you pass --host or --clients-updated.
     ///
     /// Without --config, the cluster directory provides the defaults for --rpc, --tls-cert and --macaroon. One reachable
     /// replica is enough. The exit code is 1 if a member was not renewed.
@@ -40,6 +41,10 @@ pub struct RenewArgs {
     /// That run also says what a client needs that pins a certificate, such as BTCPay Server.
     #[arg(long, conflicts_with = "replace_keys")]
     clients_updated: bool,
+    /// Add a host name or IP address to the API's certificate, like LND's tlsextradomain and tlsextraip. Can be repeated.
+    /// Clients that trust the CA in api.pem keep working, and those that pin the certificate need the new file.
+    #[arg(long, value_name = "HOST", value_parser = host, conflicts_with = "replace_keys")]
+    host: Vec<String>,
 }
 
 pub(super) async fn run(
@@ -47,25 +52,45 @@ pub(super) async fn run(
     target: &ConnectionArgs,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let CertificatesCommand::Renew(RenewArgs { dir, replace_keys, clients_updated }) = command;
+    let CertificatesCommand::Renew(RenewArgs { dir, replace_keys, clients_updated, host }) = command;
+    let mode = match (replace_keys, clients_updated) {
+        (true, _) => RenewalMode::ReplaceKeys,
+        (false, true) => RenewalMode::ClientsUpdated,
+        (false, false) => RenewalMode::Extend,
+    };
+    let renewal = renew(dir, mode, host, target).await?;
+    output::print(&format_renewal(&renewal, as_json))?;
+    require_complete(&renewal, dir)
+}
+
+/// Does what `--clients-updated` does, as a step of another command.
+pub(super) async fn switch_api(dir: &Path, target: &ConnectionArgs) -> Result<(), Failure> {
+    let renewal = renew(dir, RenewalMode::ClientsUpdated, &[], target).await?;
+    output::note(&format_renewal(&renewal, false));
+    require_complete(&renewal, dir)
+}
+
+async fn renew(
+    dir: &Path,
+    mode: RenewalMode,
+    hosts: &[String],
+    target: &ConnectionArgs,
+) -> Result<Renewal, Failure> {
     if !dir.join("ca.key").exists() {
         return Err(Failure::Usage(format!(
             "--dir: there is no ca.key in {}: pass the cluster directory from `muxd init`",
             dir.display()
         )));
     }
-    let mode = match (replace_keys, clients_updated) {
-        (true, _) => RenewalMode::ReplaceKeys,
-        (false, true) => RenewalMode::ClientsUpdated,
-        (false, false) => RenewalMode::Extend,
-    };
     let mut target = target.clone();
     if target.config.is_none() {
         target.macaroon.get_or_insert_with(|| dir.join("admin.macaroon"));
     }
     let connections = boxed(connect_all(dir, target).await?);
-    let renewal = renew_certificates(dir, mode, &connections).await.map_err(Failure::refused)?;
-    output::print(&format_renewal(&renewal, as_json))?;
+    renew_certificates(dir, mode, hosts, &connections).await.map_err(Failure::refused)
+}
+
+fn require_complete(renewal: &Renewal, dir: &Path) -> Result<(), Failure> {
     let failed = renewal.replicas.values().filter(|replica| replica.is_err()).count();
     if failed == 0 {
         return Ok(());

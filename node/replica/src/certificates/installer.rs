@@ -105,7 +105,7 @@ impl CertificateInstaller {
         ensure!(self.is_from_ca(request), "the order is not signed by the replica's Raft CA");
         let order = CertificateOrder::decode(request.order.clone())?;
         let open = exchange.open.take_if(|open| open.0 == order.challenge);
-        let (challenge, raft_key, api_key, one_time_key) =
+        let (challenge, raft_key, mut api_key, one_time_key) =
             open.context("the order does not answer the replica's last report: repeat the command")?;
         if !order.credential_keys.is_empty() {
             let content =
@@ -115,6 +115,10 @@ impl CertificateInstaller {
             tracing::info!("stored the credential keys from the Raft CA");
             exchange.last_order = challenge;
             return Ok(());
+        }
+        if !order.api_key.is_empty() {
+            let pem = one_time_key.open(&order.api_key).context("cannot decrypt the API key")?;
+            api_key = KeyPair::from_pem(str::from_utf8(&pem)?)?;
         }
         if !order.raft_ca.is_empty() {
             self.store.put(Slot::RaftCa, &order.raft_ca)?;

@@ -142,9 +142,14 @@ impl CertificateAuthority {
         self.issue_with_new_key(API_NAME, hosts)
     }
 
-    /// Issues a certificate with the names of `old`. `key_info` is a DER-encoded SubjectPublicKeyInfo.
+    /// Like [`Self::api_certificate`], for a key that exists. `key_info` is a DER-encoded SubjectPublicKeyInfo.
+    pub(super) fn api_chain(&self, hosts: Vec<String>, key_info: &[u8]) -> Result<String, Error> {
+        self.issue(API_NAME, hosts, key_info)
+    }
+
+    /// Issues a Raft certificate with the names of `old`.
     pub(super) fn renew(&self, old: &Certificate, key_info: &[u8]) -> Result<String, Error> {
-        self.issue(if self.own.is_api_ca() { API_NAME } else { &old.name }, old.hosts.clone(), key_info)
+        self.issue(&old.name, old.hosts.clone(), key_info)
     }
 
     fn issue_with_new_key(&self, name: &str, hosts: Vec<String>) -> Result<PemKeyPair, Error> {

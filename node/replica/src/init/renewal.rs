@@ -1,7 +1,7 @@
 //! Renews the certificates of a running cluster from the directory that has its CA keys.
 //!
-//! A replica keeps a key for as long as its CA stays. It also keeps its API certificate, which some clients pin. After a
-//! CA is replaced, it gets a certificate for a new key:
+//! A replica keeps a key for as long as its CA stays. All replicas share one API certificate, which some clients pin, so it
+//! changes only on request. After a CA is replaced, a replica gets a certificate for a new key:
 //!
 //! * A new Raft CA is certified by the old one, so replicas can change in any order. When all have, they stop trusting
 //!   the old CA and close their connections.
@@ -46,7 +46,7 @@ pub enum RenewalMode {
     Extend,
     /// It replaces both CAs, and with them all keys.
     ReplaceKeys,
-    /// It moves the replicas to the API CA, because all clients trust it now.
+    /// It gives all replicas one certificate from the API CA, because all clients trust it now.
     ClientsUpdated,
 }
 
@@ -99,17 +99,19 @@ pub fn api_addresses(dir: &Path) -> Vec<String> {
 }
 
 /// Renews the certificates of every member that the connections reach, and those in the cluster directory `dir`.
+/// `hosts` are names to add to the API's certificate.
 ///
 /// # Errors
 /// The directory is unusable, no replica sends a valid report, or the mode would lock a replica or a client out.
 pub async fn renew_certificates(
     dir: &Path,
     mode: RenewalMode,
+    hosts: &[String],
     connections: &[Box<dyn CertificateConnection>],
 ) -> anyhow::Result<Renewal> {
     let mut directory = ClusterDirectory::open(dir)?;
     let mut members = Members::discover(connections, &directory).await?;
-    if mode != RenewalMode::Extend || directory.is_replacing() {
+    if mode != RenewalMode::Extend || !hosts.is_empty() || directory.is_replacing() {
         members.require_agreement()?;
     }
     let mut unchecked = None;
@@ -130,10 +132,10 @@ pub async fn renew_certificates(
         }
         directory.replace_cas()?;
     }
-    directory.prepare_api_ca(mode, &members.api_certificates())?;
+    directory.prepare_api(mode, hosts, &members.api_certificates())?;
 
     let switches_api = mode == RenewalMode::ClientsUpdated;
-    members.order(&mut directory, Step::Renew { switches_api }).await;
+    members.order(&directory, Step::Renew { switches_api }).await;
     let served = members.api_certificates();
     let is_settled = members.failures().is_empty() && !directory.has_issuer(&served, ApiIssuer::Former);
     directory.renew_files(switches_api || is_settled)?;
@@ -142,7 +144,7 @@ pub async fn renew_certificates(
     let mut next_steps = client_steps(&directory, &served, switches_api && is_settled);
     if directory.is_replacing() {
         if members.failures().is_empty() {
-            members.order(&mut directory, Step::RetireOldCa).await;
+            members.order(&directory, Step::RetireOldCa).await;
         }
         next_steps.push(if members.failures().is_empty() {
             directory.retire_old_ca()?;
@@ -179,8 +181,8 @@ pub fn require_replaced_keys(keys: &KeyDirectory) -> anyhow::Result<()> {
     );
     ensure!(
         !directory.trusts_former_api_key(),
-        "a replica may still have the old API key: give api.pem to every client, and run `muxcli certificates renew \
-         --clients-updated` while every member responds"
+        "a replica may still have the old API key: give api.pem to every client, and pass --clients-updated while every \
+         member responds"
     );
     Ok(())
 }
@@ -250,10 +252,10 @@ pub async fn deliver_credential_keys(
     dir: &Path,
     connections: &[Box<dyn CertificateConnection>],
 ) -> anyhow::Result<Vec<String>> {
-    let mut directory = ClusterDirectory::open(dir)?;
+    let directory = ClusterDirectory::open(dir)?;
     let mut members = Members::discover(connections, &directory).await?;
     members.require_agreement()?;
-    members.order(&mut directory, Step::StoreCredentialKeys).await;
+    members.order(&directory, Step::StoreCredentialKeys).await;
     Ok(members.failures())
 }
 
@@ -278,6 +280,11 @@ fn client_steps(directory: &ClusterDirectory, served: &[Certificate], has_switch
                  certthumbprint with certfilepath, or right afterwards set certthumbprint={fingerprint}"
             )
         });
+        steps.push(
+            "A client that compares the whole chain, as CDK does, must keep its old file until that run, and needs api.pem \
+             right after it."
+                .into(),
+        );
     } else if has_switched {
         if directory.has_replaced_keys() {
             steps.push(format!(
@@ -294,7 +301,15 @@ fn client_steps(directory: &ClusterDirectory, served: &[Certificate], has_switch
         .any(|leaf| directory.api_issuer(leaf) == ApiIssuer::Current && !directory.was_given(leaf))
     {
         steps.push(format!(
-            "A client that pins the certificate itself and not its CA, as BTCPay Server does, needs {bundle} now."
+            "A client that pins the certificate itself and not its CA, as BTCPay Server does, needs {bundle} now. So does one \
+             that compares the whole chain, as CDK does."
+        ));
+    }
+    let mut current = served.iter().filter(|leaf| directory.api_issuer(leaf) == ApiIssuer::Current);
+    if current.next().is_some_and(|first| current.any(|other| other != first)) {
+        steps.push(format!(
+            "The replicas present different API certificates, which a client that compares the whole chain refuses. When \
+             all run version 0.10.0 or later, give them one: muxcli certificates renew --dir {dir} --clients-updated"
         ));
     }
     steps

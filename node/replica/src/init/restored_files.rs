@@ -293,7 +293,8 @@ impl StoredReplica {
         let cert = self.file_at("api", "tls_cert");
         if cert.is_some_and(|cert| !covers(&String::from_utf8_lossy(&cert), std::slice::from_ref(&own))) {
             warnings.push(format!(
-                "the API certificate does not list {own}: let clients use a name that it lists, or replace it"
+                "the API certificate does not list {own}: let clients use a name that it lists, or add it with `muxcli certificates \
+                 renew --host {own}`"
             ));
         }
     }

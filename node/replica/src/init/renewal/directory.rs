@@ -1,7 +1,10 @@
 //! The cluster directory during a renewal: what its CAs sign, and how its files change.
 //!
-//! A CA signs only the names of a certificate that the directory already trusts. It signs them only for the key of that
-//! certificate, or for a new key that the replica has named in a report with the signature of its Raft key.
+//! A CA signs only the names that the operator gives, and those of a certificate that the directory already trusts. It signs
+//! them only for the key of that certificate, a key from this directory, or a new key that the replica has named in a report
+//! with the signature of its Raft key.
+
+mod shared_certificate;
 
 use super::{ApiIssuer, RenewalMode};
 use crate::certificates::signature::Purpose;
@@ -21,7 +24,7 @@ use muxd_lightning::keys::OneTimeKey;
 use prost::Message as _;
 use rcgen::{KeyPair, PublicKeyData as _};
 use sha2::{Digest as _, Sha256};
-use std::collections::BTreeMap;
+use shared_certificate::SharedCertificate;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
@@ -56,8 +59,8 @@ pub(super) struct ClusterDirectory {
     known: Vec<Certificate>,
     /// The certificates that `api.pem` had before this renewal.
     given: Vec<Certificate>,
-    /// The API chains of this renewal by key and names, so that replicas which shared a certificate still do.
-    issued: BTreeMap<(Vec<u8>, Vec<String>), String>,
+    /// The API certificate that this renewal installs wherever one is due.
+    shared: Option<SharedCertificate>,
     lock: File,
 }
 
@@ -93,8 +96,7 @@ impl ClusterDirectory {
         let mut known = given.clone();
         let stored = replica_dirs.iter().flat_map(|dir| Certificate::all_in_file(&dir.join("api.pem")));
         known.extend(stored.filter(is_own).chain(api_ca.as_ref().map(|ca| ca.own.clone())));
-        let (path, issued) = (path.to_owned(), BTreeMap::new());
-        Ok(Self { path, replica_dirs, raft_ca, api_ca, known, given, issued, lock })
+        Ok(Self { path: path.to_owned(), replica_dirs, raft_ca, api_ca, known, given, shared: None, lock })
     }
 
     /// Returns whether `ca.pem` still lists a Raft CA that was replaced.
@@ -151,29 +153,20 @@ impl ClusterDirectory {
         self.given.contains(certificate)
     }
 
-    /// Returns whether the keys were ever replaced. An API key is then never certified again, because it may have leaked.
+    /// Returns whether the keys were ever replaced.
     pub(super) fn has_replaced_keys(&self) -> bool {
         !self.raft_ca.chain.is_empty()
     }
 
-    /// Returns the chain in `api.pem` that has the key and the names of `old`, from the API CA.
-    fn prepared_successor(&self, old: &Certificate) -> Option<String> {
-        let next = self.known.iter().find(|next| {
-            next.key_info == old.key_info
-                && old.hosts.iter().all(|host| next.hosts.contains(host))
-                && self.api_issuer(next) == ApiIssuer::Current
-        })?;
-        Some([next.pem(), self.api_ca.as_ref()?.own.pem()].concat())
-    }
-
     /// Returns whether to replace an API certificate now. The clients that have the CA need not wait for an expired one.
     fn is_due(&self, leaf: &Certificate, switches_api: bool) -> bool {
+        let Some((ca, shared)) = self.api_ca.as_ref().zip(self.shared.as_ref()) else { return false };
         let is_expired = leaf.expires_at_ms <= SystemClock::new().wall_ms();
-        self.api_issuer(leaf) == ApiIssuer::Former
-            && self
-                .api_ca
-                .as_ref()
-                .is_some_and(|ca| switches_api || (is_expired && leaf.is_issued_by(&ca.own)))
+        match self.api_issuer(leaf) {
+            ApiIssuer::Current => shared.replaces_current && *leaf != shared.leaf,
+            ApiIssuer::Former => switches_api || (is_expired && leaf.is_issued_by(&ca.own)),
+            ApiIssuer::Other => false,
+        }
     }
 
     /// Checks that a response is from the member that was asked, and for this request. An expired certificate is accepted.
@@ -223,28 +216,39 @@ impl ClusterDirectory {
         Ok(())
     }
 
-    /// Creates the API CA of a cluster that has self-signed certificates. Also issues their successors for `api.pem`, so
-    /// that clients which compare certificates accept them when the replicas change.
-    pub(super) fn prepare_api_ca(&mut self, mode: RenewalMode, served: &[Certificate]) -> anyhow::Result<()> {
+    /// Chooses the shared certificate, and creates the API CA of a cluster that has self-signed ones. Their successor goes
+    /// into `api.pem`, so that clients which compare certificates accept it when the replicas change.
+    pub(super) fn prepare_api(
+        &mut self,
+        mode: RenewalMode,
+        hosts: &[String],
+        served: &[Certificate],
+    ) -> anyhow::Result<()> {
+        let switches_api = mode == RenewalMode::ClientsUpdated;
         let awaits_clients = self.has_issuer(served, ApiIssuer::Former);
         let has_bundle = self.api_ca.as_ref().is_some_and(|ca| self.was_given(&ca.own));
         ensure!(
-            mode != RenewalMode::ClientsUpdated || has_bundle || !awaits_clients,
+            !switches_api || has_bundle || !awaits_clients,
             "the clients cannot trust the API CA yet, because it is not in api.pem: run the command without \
              --clients-updated first"
+        );
+        ensure!(
+            hosts.is_empty() || switches_api || !awaits_clients,
+            "--host needs a certificate from the current API CA, so nothing was changed: run the command without it, give \
+             api.pem to every client, and then pass --host together with --clients-updated"
+        );
+        ensure!(
+            hosts.is_empty() || awaits_clients || self.has_issuer(served, ApiIssuer::Current),
+            "the API's certificate is not from {}, so nothing was changed: its issuer must add the name",
+            self.path.display()
         );
         if self.api_ca.is_none() && awaits_clients {
             self.create_api_ca()?;
         }
-        if self.has_replaced_keys() || !awaits_clients {
-            return Ok(());
-        }
-        for old in [served.to_vec(), self.stored_leaves()].concat() {
-            if self.api_issuer(&old) == ApiIssuer::Former && self.prepared_successor(&old).is_none() {
-                let chain = self.renew_api(&old, &old.key_info)?;
-                self.known.extend(Certificate::first_in(&chain));
-            }
-        }
+        self.shared = self.shared_certificate(served, hosts, switches_api || !hosts.is_empty())?;
+        let successor = self.shared.as_ref().map(|shared| shared.leaf.clone());
+        let has_old_key = |next: &Certificate| served.iter().any(|old| old.key_info == next.key_info);
+        self.known.extend(successor.filter(|next| awaits_clients && has_old_key(next)));
         Ok(())
     }
 
@@ -260,7 +264,7 @@ impl ClusterDirectory {
         Ok(())
     }
 
-    pub(super) fn order(&mut self, report: &VerifiedReport, step: Step) -> anyhow::Result<CertificateOrder> {
+    pub(super) fn order(&self, report: &VerifiedReport, step: Step) -> anyhow::Result<CertificateOrder> {
         let VerifiedReport { message, raft, api } = report;
         let own = &self.raft_ca.own;
         let mut order = CertificateOrder { challenge: message.challenge.clone(), ..Default::default() };
@@ -281,10 +285,7 @@ impl ClusterDirectory {
         let key: &[u8] = if raft.is_issued_by(own) { &raft.key_info } else { &message.new_raft_key };
         order.raft_cert = self.raft_ca.renew(raft, key)?;
         if self.is_due(api, switches_api) {
-            order.api_cert = match self.prepared_successor(api) {
-                Some(chain) => chain,
-                None => self.renew_api(api, &message.new_api_key)?,
-            };
+            self.order_shared(report, &mut order)?;
         }
         Ok(order)
     }
@@ -304,20 +305,9 @@ impl ClusterDirectory {
         })
     }
 
-    fn renew_api(&mut self, old: &Certificate, key_info: &[u8]) -> anyhow::Result<String> {
-        let subject = (key_info.to_vec(), old.hosts.clone());
-        if let Some(chain) = self.issued.get(&subject) {
-            return Ok(chain.clone());
-        }
-        let chain = self.api_ca.as_ref().context("there is no API CA")?.renew(old, key_info)?;
-        self.issued.insert(subject, chain.clone());
-        Ok(chain)
-    }
-
     /// Renews the certificates in the replicas' directories. A replica that runs from one of them then uses these.
-    pub(super) fn renew_files(&mut self, switches_api: bool) -> anyhow::Result<()> {
-        let api_key = KeyPair::generate()?;
-        for dir in self.replica_dirs.clone() {
+    pub(super) fn renew_files(&self, switches_api: bool) -> anyhow::Result<()> {
+        for dir in &self.replica_dirs {
             let (raft, api) = (dir.join("raft.pem"), dir.join("api.pem"));
             if let Some(old) = Certificate::first_in_file(&raft) {
                 if old.is_issued_by(&self.raft_ca.own) {
@@ -327,15 +317,8 @@ impl ClusterDirectory {
                     replace_pair(&raft, &self.raft_ca.renew(&old, &key.subject_public_key_info())?, &key)?;
                 }
             }
-            let Some(old) = Certificate::first_in_file(&api).filter(|old| self.is_due(old, switches_api))
-            else {
-                continue;
-            };
-            match self.prepared_successor(&old) {
-                Some(chain) => replace_file(&api, &chain, PUBLIC_MODE)?,
-                None => {
-                    replace_pair(&api, &self.renew_api(&old, &api_key.subject_public_key_info())?, &api_key)?
-                }
+            if Certificate::first_in_file(&api).is_some_and(|old| self.is_due(&old, switches_api)) {
+                self.store_shared(&api)?;
             }
         }
         Ok(())

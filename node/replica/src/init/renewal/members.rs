@@ -71,7 +71,7 @@ impl<'a> Members<'a> {
     }
 
     /// Has each member that has not failed yet carry out a step.
-    pub(super) async fn order(&mut self, directory: &mut ClusterDirectory, step: Step) {
+    pub(super) async fn order(&mut self, directory: &ClusterDirectory, step: Step) {
         let routes: Vec<(ReplicaId, Route)> = self.reached().iter().map(|one| (one.0, one.1)).collect();
         for (id, route) in routes {
             match self.order_one(route, id, directory, step).await {
@@ -85,7 +85,7 @@ impl<'a> Members<'a> {
         &self,
         route: Route,
         id: ReplicaId,
-        directory: &mut ClusterDirectory,
+        directory: &ClusterDirectory,
         step: Step,
     ) -> anyhow::Result<VerifiedReport> {
         let before = self.fetch_again(route, id, directory).await?;

@@ -31,6 +31,8 @@ struct RunningReplica {
     members: Vec<ReplicaId>,
     /// Whether the replica's reports still arrive, but no order does.
     loses_orders: bool,
+    /// Whether it takes only keys of its own, like version 0.9.0.
+    is_outdated: bool,
     clock_ahead_ms: u64,
     /// What the replica finds at the front nodes.
     endpoints: Vec<EndpointClientCas>,
@@ -67,6 +69,7 @@ impl RunningReplica {
             closings,
             members: IDS.to_vec(),
             loses_orders: false,
+            is_outdated: false,
             clock_ahead_ms: 0,
             endpoints: Vec::new(),
         }
@@ -88,6 +91,7 @@ impl CertificateConnection for Connection {
         let replica = running.get(&replica_id).context("unreachable")?;
         replica.installer.report(CertificateReport {
             replica_id,
+            accepts_api_key: !replica.is_outdated,
             members: replica.members.iter().map(|id| (*id, *id)).collect(),
             nonce: request.nonce,
             endpoints: if request.check_endpoints { replica.endpoints.clone() } else { Vec::new() },
@@ -183,8 +187,13 @@ impl TestCluster {
     }
 
     async fn try_renew(&self, mode: RenewalMode) -> anyhow::Result<Renewal> {
+        self.add_hosts(mode, &[]).await
+    }
+
+    async fn add_hosts(&self, mode: RenewalMode, hosts: &[&str]) -> anyhow::Result<Renewal> {
+        let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
         let connections: [Box<dyn CertificateConnection>; 1] = [Box::new(self.connection.clone())];
-        renew_certificates(&self.dir, mode, &connections).await
+        renew_certificates(&self.dir, mode, &hosts, &connections).await
     }
 
     /// Returns the issuer of each member's API certificate, or `None` if its renewal failed.
@@ -204,6 +213,16 @@ impl TestCluster {
     /// Checks as BTCPay Server does with `certfilepath`.
     fn presents_certificates_of(&self, pinned: &[u8]) -> bool {
         IDS.into_iter().all(|id| Certificate::all_in(pinned).contains(&leaf(&self.api(id))))
+    }
+
+    /// Checks as CDK and tonic_lnd do: the intermediates and then the first certificate must be the whole file.
+    fn presents_exactly_its_file(&self) -> bool {
+        let expected = Certificate::all_in(&self.file("api.pem"));
+        self.connection.running.lock().values().all(|replica| {
+            let mut chain = Certificate::all_in(&replica.api.certificates().0);
+            chain.rotate_left(1);
+            chain == expected
+        })
     }
 
     fn is_accepted_by(&self, trusted: &[u8]) -> bool {
@@ -303,7 +322,62 @@ async fn a_self_signed_certificate_is_served_until_the_clients_have_the_bundle()
     assert_eq!(cluster.renew(ClientsUpdated).await, [Some(Current); 3]);
     assert!(cluster.serves_clients_of(&bundle) && cluster.serves_clients_of(&cluster.file("api.pem")));
     assert!(cluster.presents_certificates_of(&bundle) && cluster.file("replica-3/api.pem") == cluster.api(3));
-    assert!(!accepts(&cluster.file("api.pem"), &pinned, "localhost"));
+    assert!(!accepts(&cluster.file("api.pem"), &pinned, "localhost") && cluster.presents_exactly_its_file());
+}
+
+#[tokio::test]
+async fn a_name_is_added_on_every_replica_and_clients_that_trust_the_ca_keep_their_file() {
+    let (cluster, names) = (TestCluster::new(), ["pay.example", "192.0.2.7"]);
+    let installed = cluster.file("api.pem");
+    cluster.stop(3);
+    cluster.add_hosts(Extend, &names).await.unwrap();
+    let added = cluster.api(1);
+    cluster.start(3);
+    cluster.add_hosts(Extend, &names).await.unwrap();
+    assert!(cluster.api(3) == added && cluster.presents_exactly_its_file());
+    assert!(
+        names.iter().all(|name| accepts(&installed, &added, name)) && cluster.serves_clients_of(&installed)
+    );
+
+    cluster.renew(ReplaceKeys).await;
+    let refusal = cluster.add_hosts(Extend, &["shop.example"]).await.unwrap_err().to_string();
+    assert!(refusal.contains("together with --clients-updated"), "{refusal}");
+    cluster.add_hosts(ClientsUpdated, &["shop.example"]).await.unwrap();
+    for name in ["pay.example", "shop.example"] {
+        assert!(accepts(&cluster.file("api.pem"), &cluster.api(2), name), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_name_is_refused_for_a_certificate_of_another_issuer() {
+    let own = CertificateAuthority::new("company").unwrap().replica_certificate(9, Vec::new()).unwrap();
+    let cluster = TestCluster::with(|dir| {
+        for id in IDS {
+            fs::write(dir.join(format!("replica-{id}/api.pem")), &own.cert).unwrap();
+            fs::write(dir.join(format!("replica-{id}/api.key")), &own.key).unwrap();
+        }
+    });
+    let refusal = cluster.add_hosts(Extend, &["pay.example"]).await.unwrap_err().to_string();
+    assert!(refusal.contains("its issuer must add the name"), "{refusal}");
+}
+
+#[tokio::test]
+async fn replicas_with_keys_of_their_own_get_the_shared_one_after_their_upgrade_and_only_on_request() {
+    let cluster = TestCluster::new();
+    cluster.renew(ReplaceKeys).await;
+    for id in IDS {
+        cluster.replica(id, |replica| replica.is_outdated = true);
+    }
+    assert_eq!(cluster.renew(ClientsUpdated).await, [Some(Current); 3]);
+    let (bundle, own) = (cluster.file("api.pem"), cluster.api(2));
+    assert!(own != cluster.api(1) && cluster.presents_certificates_of(&bundle));
+    for id in IDS {
+        cluster.start(id);
+    }
+    let steps = cluster.try_renew(Extend).await.unwrap().next_steps;
+    assert!(cluster.api(2) == own && steps.iter().any(|step| step.contains("different API certificates")));
+    cluster.renew(ClientsUpdated).await;
+    assert!(cluster.presents_exactly_its_file() && cluster.presents_certificates_of(&bundle));
 }
 
 #[tokio::test]
@@ -346,6 +420,7 @@ async fn replaced_keys_are_refused_and_a_proxy_with_the_first_ca_accepts_the_new
             cluster.start(id);
         }
         assert!(cluster.serves_clients_of(&bundle) && cluster.peers_accept_each_other());
+        assert!(cluster.presents_exactly_its_file());
         assert!(!accepts(&cluster.file("api.pem"), &api, "localhost"));
     }
 }
@@ -456,6 +531,17 @@ async fn rebuilt_added_and_restored_replicas_get_certificates_from_the_new_cas()
     let plan = AddReplica { dir: cluster.dir.clone(), like: None, replica, hosts: vec!["d.example".into()] };
     let added = add_replica(&plan).unwrap();
     assert!(added.own_api_cert && is_valid(&added.files.dir, 4));
+    assert!(crate::init::next_steps_of_added(&added).contains("api.pem of each client that pins"));
+    cluster.add_hosts(Extend, &["127.0.0.1"]).await.unwrap();
+    assert!(
+        cluster.file("replica-4/api.pem") == cluster.api(1) && accepts(&bundle, &cluster.api(1), "d.example")
+    );
+
+    let replica = ClusterPlan::loopback(cluster.dir.clone(), 5).replicas.pop().unwrap();
+    let like = Some(cluster.machine(2).join("muxd.toml"));
+    let added =
+        add_replica(&AddReplica { dir: cluster.dir.clone(), like, replica, hosts: Vec::new() }).unwrap();
+    assert_eq!(fs::read(added.files.dir.join("api.pem")).unwrap(), cluster.api(2), "not the outdated file");
 }
 
 #[tokio::test]
@@ -540,7 +626,7 @@ async fn credential_keys_follow_the_tls_keys_and_reach_every_member_and_every_la
 #[tokio::test]
 async fn a_replica_carries_out_only_a_fresh_order_of_its_raft_ca_for_its_own_key() {
     let (cluster, other) = (TestCluster::new(), TestCluster::new());
-    let mut directory = ClusterDirectory::open(&cluster.dir).unwrap();
+    let directory = ClusterDirectory::open(&cluster.dir).unwrap();
     assert!(cluster.refusal(Extend).await.contains("another renewal"));
     let mut orders = Vec::new();
     for replica_id in [1, 2] {
@@ -578,7 +664,7 @@ async fn nothing_is_signed_for_another_cluster_a_wrong_clock_or_a_removed_replic
     let files = || [cluster.file("ca.key"), cluster.file("api.pem"), cluster.file("replica-1/raft.pem")];
     let before = files();
     let foreign: [Box<dyn CertificateConnection>; 1] = [Box::new(other.connection.clone())];
-    let refusal = renew_certificates(&cluster.dir, Extend, &foreign).await.unwrap_err();
+    let refusal = renew_certificates(&cluster.dir, Extend, &[], &foreign).await.unwrap_err();
     assert!(refusal.to_string().contains("is not from the CA in"), "{refusal}");
 
     cluster.replica(1, |replica| replica.clock_ahead_ms = 2 * 86_400_000);
