@@ -1,7 +1,7 @@
 //! `muxd setup`, which prepares the node on this machine for a cluster.
 //!
-//! It only reads from the node, bakes macaroons and replaces files atomically. It never intercepts, revokes a macaroon or
-//! signals a process, so it is safe next to a running proxy.
+//! It only reads from the node, bakes macaroons and replaces files atomically. It never intercepts or signals a process, and
+//! revokes macaroons only on request, so it is safe next to a running proxy.
 //!
 //! * `options` is the command line. `node` finds the node, with `lnd`, `lnd_conf`, `lnd_options` and `cln`.
 //! * `proxy_dir` finds the directory of the node's proxy.
@@ -59,7 +59,7 @@ pub struct SetupOutcome {
     pub is_running: bool,
     /// The systemd unit that has the proxy's journal. A proxy that is started by hand would not use that journal.
     pub unit: Option<&'static str>,
-    /// Whether the proxy's configuration or its own macaroon has changed.
+    /// Whether the proxy's configuration or its own macaroon has changed, or it has streams of revoked macaroons.
     pub needs_reload: bool,
     /// Whether the join file makes the node a paying node.
     pub is_paying: bool,
@@ -73,6 +73,7 @@ pub struct SetupOutcome {
 /// A message with the problem and the remedy. The call can then be repeated.
 pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<SetupOutcome> {
     let node = Box::pin(Node::find(options)).await?;
+    check_replacement(options, &node)?;
     // Concurrent commands must see each other's directories and ports.
     let _locks = files::lock([join_dir, node.dir.as_path()]);
     let dir = Box::pin(proxy_dir::choose(&node, options, join_dir)).await?;
@@ -92,7 +93,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
     // A running proxy still listens where the former configuration says.
     let former = load(&document.path).ok().map(|(config, _)| config);
     let baked = match &node.backend {
-        Backend::Lnd(lnd) => Some(Box::pin(lnd.bake_all(&document, &mut files)).await?),
+        Backend::Lnd(lnd) => Some(Box::pin(lnd.bake_all(options, &document, &mut files)).await?),
         Backend::Cln(_) => None,
     };
     // Validate first, because a running proxy starts each new standby from the file on disk.
@@ -134,7 +135,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
         summary: summary(&join, &config) + offers::summary(&advice).as_str(),
         is_running: Box::pin(is_running(former.as_ref().unwrap_or(&config))).await,
         unit: node.unit_with_journal(Path::new("/"), &dir),
-        needs_reload: has_changed || was_interrupted,
+        needs_reload: has_changed || was_interrupted || options.replace_macaroons,
         is_paying: join.paying_macaroon.is_some(),
         config: document.path,
         join_file,
@@ -142,6 +143,16 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
         warnings: warnings.into_iter().chain(peer_warning).chain(node.warnings()).collect(),
         needs_node_restart,
     })
+}
+
+fn check_replacement(options: &SetupOptions, node: &Node) -> anyhow::Result<()> {
+    if options.replace_macaroons && matches!(node.backend, Backend::Cln(_)) {
+        bail!(
+            "--replace-macaroons is for LND: for Core Lightning, remove the proxy's file `credentials`, run this command \
+             without the flag, and restart the proxy"
+        );
+    }
+    Ok(())
 }
 
 /// Returns the path of the node's join file, unless another node's is there.

@@ -100,15 +100,24 @@ fn parse_time(text: &str) -> anyhow::Result<u64> {
         .context("expected a time with its offset from UTC, such as 2026-03-31T12:00:00Z")
 }
 
-pub(super) fn save_recovery_file(args: &RecoveryFileArgs) -> anyhow::Result<()> {
-    let (file, warnings) =
-        RecoveryFile::collect(args.dir.as_deref(), &args.config).map_err(anyhow::Error::msg)?;
+/// Writes a recovery file that a restore can use, and returns it with the number of its replicas.
+pub(crate) fn write_recovery_file(
+    dir: Option<&Path>,
+    configs: &[PathBuf],
+    save_to: &Path,
+) -> anyhow::Result<(RecoveryFile, usize)> {
+    let (file, warnings) = RecoveryFile::collect(dir, configs).map_err(anyhow::Error::msg)?;
     warnings.iter().for_each(warn);
     // A configuration may depend on files and variables that the recovery file lacks.
     let trial = WorkDirectory::temporary()?;
     let unpacked = file.unpack(&trial.path, &RestoredChanges::default()).map_err(anyhow::Error::msg)?;
     load_all(&unpacked.configs, &[]).context("a restore could not use this recovery file")?;
-    file.write_new(&args.save_to).map_err(anyhow::Error::msg)?;
+    file.write_new(save_to).map_err(anyhow::Error::msg)?;
+    Ok((file, unpacked.configs.len()))
+}
+
+pub(super) fn save_recovery_file(args: &RecoveryFileArgs) -> anyhow::Result<()> {
+    let (file, replicas) = write_recovery_file(args.dir.as_deref(), &args.config, &args.save_to)?;
     match confirm_recovery_file(
         args.dir.as_deref(),
         args.config.first().map(PathBuf::as_path),
@@ -123,8 +132,7 @@ pub(super) fn save_recovery_file(args: &RecoveryFileArgs) -> anyhow::Result<()> 
         }
     }
     print(&format!(
-        "The recovery file of {} replicas is in {}. Store it offline: it has the seed, the TLS keys and the macaroons.\n",
-        unpacked.configs.len(),
+        "The recovery file of {replicas} replicas is in {}. Store it offline: it has the seed, the TLS keys and the macaroons.\n",
         args.save_to.display()
     ))
 }

@@ -1,10 +1,13 @@
 //! `muxcli keys …`. Each command delivers the directory's credential key, and then tells the cluster how far to go.
 
 use super::args::ConnectionArgs;
-use super::certificates::{boxed, connect_all};
+use super::backup::FinalBackup;
+use super::certificates::{boxed, connect_all, switch_api};
 use super::connect::Client;
 use super::failure::{Failure, text};
 use super::output::{self, render};
+use super::recovery::save_recovery_file;
+use crate::formats::Formats;
 use clap::{Args, Subcommand};
 use mux_proto::mux::v1::{CredentialKeyStatus, GetCredentialKeyRequest, SetCredentialKeyRequest};
 use mux_raft::machine::credential_key::KeyPhase;
@@ -35,6 +38,10 @@ pub enum KeysCommand {
         /// has replaced them.
         #[arg(long)]
         keep_tls_keys: bool,
+        /// Confirm that every client has the api.pem from `muxcli certificates renew --replace-keys`, so that the API first
+        /// changes to its new key.
+        #[arg(long, conflicts_with = "keep_tls_keys")]
+        clients_updated: bool,
     },
     /// End the overlap: refuse the old credentials, close their streams, and list those that were still in use.
     Finish {
@@ -45,6 +52,12 @@ pub enum KeysCommand {
         /// may serve reads to old credentials until it has caught up.
         #[arg(long)]
         force: bool,
+        /// Then write a new recovery file for your offline copy, as `muxd recovery-file` does. It must not exist yet.
+        #[arg(long, value_name = "FILE")]
+        recovery_file: Option<PathBuf>,
+        /// The first backup under the new key alone.
+        #[command(flatten)]
+        backup: FinalBackup,
     },
     /// Give the current key to every replica that lacks it.
     Deliver(DirectoryArgs),
@@ -62,12 +75,16 @@ pub(super) async fn run(
     command: &KeysCommand,
     target: &ConnectionArgs,
     as_json: bool,
+    formats: &dyn Formats,
 ) -> Result<(), Failure> {
     let (DirectoryArgs { dir }, finishes, force) = match command {
         KeysCommand::Rotate { directory, .. } | KeysCommand::Deliver(directory) => (directory, false, false),
-        KeysCommand::Finish { directory, force } => (directory, true, *force),
+        KeysCommand::Finish { directory, force, .. } => (directory, true, *force),
     };
     let mut directory = KeyDirectory::open(dir).map_err(Failure::usage)?;
+    if matches!(command, KeysCommand::Rotate { clients_updated: true, .. }) {
+        Box::pin(switch_api(dir, target)).await?;
+    }
     let replicas = connect_all(dir, ConnectionArgs { macaroon: None, ..target.clone() }).await?;
     let logged = logged_phase(&replicas, &directory, dir).await?;
     directory.follow(logged).map_err(Failure::refused)?;
@@ -117,8 +134,10 @@ pub(super) async fn run(
         // This takes the previous key off the replicas' disks. The Raft log has already retired it.
         problems.extend(deliver(dir, with_keys(&replicas, &directory.keys())?).await);
     }
-    let steps = warning.into_iter().chain(directory.update_recovery_file()).collect();
+    let mut steps = Vec::from_iter(warning);
+    let saved = Box::pin(save_copies(command, &directory, &replicas, formats, &mut steps)).await;
     output::print(&format_status(&status, dir, steps, as_json))?;
+    saved?;
     match status.replicas.iter().filter(|replica| !replica.error.is_empty()).count() {
         0 => Ok(()),
         count => {
@@ -129,6 +148,28 @@ pub(super) async fn run(
             Err(lacking(&why, dir, &problems))
         }
     }
+}
+
+/// Writes the files that a restore needs from now on, and adds what is left to do with them to `steps`.
+async fn save_copies(
+    command: &KeysCommand,
+    directory: &KeyDirectory,
+    replicas: &[Client],
+    formats: &dyn Formats,
+    steps: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let reminders = directory.update_recovery_file();
+    let KeysCommand::Finish { directory: DirectoryArgs { dir }, recovery_file, backup, .. } = command else {
+        steps.extend(reminders);
+        return Ok(());
+    };
+    let mut client = with_keys(replicas, &directory.keys())?.swap_remove(0);
+    match recovery_file {
+        Some(file) => steps.push(save_recovery_file(&mut client, dir, file).await?),
+        None => steps.extend(reminders),
+    }
+    steps.push(backup.save(&client, formats).await?);
+    Ok(())
 }
 
 /// Refuses to finish while replaced Raft keys are still accepted. Returns a warning for the operator.
@@ -242,7 +283,8 @@ fn format_status(status: &CredentialKeyStatus, dir: &Path, mut steps: Vec<String
         steps.push(format!(
             "Give every client a new macaroon. Those in {dir} are new, and `muxcli app rotate NAME --keep-old`, `muxcli \
              budget bake`, `muxcli bakemacaroon` and `muxd bake-budget-admin` issue the others. Give each webhook receiver \
-             the output of `muxcli webhook secret ID`. Then run: muxcli keys finish --dir {dir}"
+             the output of `muxcli webhook secret ID`. Then run: muxcli keys finish --dir {dir} --recovery-file FILE \
+             --backup FILE"
         ));
     }
     for step in &steps {

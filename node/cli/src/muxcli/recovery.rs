@@ -1,4 +1,4 @@
-//! `muxcli cluster resume`, and the call with which `muxd recovery-file` tells the cluster of a new file.
+//! `muxcli cluster resume`, and the call that tells the cluster of a new recovery file.
 
 use super::args::ConnectionArgs;
 use super::certificates::connect_all;
@@ -7,6 +7,7 @@ use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::render;
 use super::sending::confirm;
+use crate::cli::write_recovery_file;
 use mux_proto::mux::v1::{ConfirmRecoveryFileRequest, ResumeClusterRequest};
 use mux_raft::machine::recovery::TlsIssuers;
 use muxd_common::input::shown::line;
@@ -50,8 +51,6 @@ pub(crate) fn confirm_recovery_file(
     config: Option<&Path>,
     issuers: &[TlsIssuers],
 ) -> Result<bool, Failure> {
-    let request =
-        ConfirmRecoveryFileRequest { issuers: issuers.iter().map(|one| one.0.concat().into()).collect() };
     let target = ConnectionArgs {
         rpc: Vec::new(),
         tls_cert: None,
@@ -63,8 +62,30 @@ pub(crate) fn confirm_recovery_file(
     };
     let call = async {
         let mut client = connect_all(dir.unwrap_or_else(|| Path::new(".")), target).await?.swap_remove(0);
-        Ok(client.call(CallEffect::Idempotent, request, RecoveryApi::confirm_recovery_file).await?.is_current)
+        report_issuers(&mut client, issuers).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::Refused(error.to_string()))?.block_on(Box::pin(call))
+}
+
+/// Writes the recovery file of a cluster directory, tells the cluster, and returns what is left for the operator to do.
+pub(super) async fn save_recovery_file(
+    client: &mut Client,
+    dir: &Path,
+    to: &Path,
+) -> Result<String, Failure> {
+    let (file, _) = write_recovery_file(Some(dir), &[], to).map_err(Failure::refused)?;
+    let to = to.display();
+    if !report_issuers(client, &file.issuers()).await? {
+        return Err(Failure::Refused(format!(
+            "the cluster has newer TLS keys than {to}: run `muxd recovery-file` in the directory in which they were replaced"
+        )));
+    }
+    Ok(format!("The new recovery file is in {to}. Store it offline, and destroy the old one."))
+}
+
+async fn report_issuers(client: &mut Client, issuers: &[TlsIssuers]) -> Result<bool, Failure> {
+    let request =
+        ConfirmRecoveryFileRequest { issuers: issuers.iter().map(|one| one.0.concat().into()).collect() };
+    Ok(client.call(CallEffect::Idempotent, request, RecoveryApi::confirm_recovery_file).await?.is_current)
 }

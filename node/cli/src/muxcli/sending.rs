@@ -11,12 +11,13 @@ mod pay;
 mod status;
 mod view;
 
-pub(super) use admin::explain_denial;
+pub(super) use admin::{explain_denial, reconcile};
 pub(super) use args::{BudgetCommand, PayArgs, PaymentCommand, parse_ppm};
 pub(super) use budget::run as budget;
 pub(super) use confirm::confirm;
 pub(super) use pay::run as pay;
-pub(super) use view::{budget_json, left_msat, payment_json};
+pub(super) use status::get as status;
+pub(super) use view::{PAYMENT_HEADER, budget_json, left_msat, payment_json, payment_row};
 
 use super::connect::Client;
 use super::failure::Failure;

@@ -1,14 +1,16 @@
-//! The calls that bake and examine macaroons. Make them only after [`LndClient::asks_for_macaroons`] has succeeded.
+//! The calls that bake, revoke and examine macaroons. Make them only after [`LndClient::asks_for_macaroons`] has succeeded.
 
 use super::{LndClient, LndError, Refusal};
 use crate::permissions::MacaroonRole;
 use mux_proto::lndapi::lnrpc::{
-    BakeMacaroonRequest, BakeMacaroonResponse, CheckMacPermRequest, MacaroonPermission,
+    BakeMacaroonRequest, BakeMacaroonResponse, CheckMacPermRequest, DeleteMacaroonIdRequest,
+    DeleteMacaroonIdResponse, MacaroonPermission,
 };
 use std::collections::BTreeSet;
 use tonic::Code;
 
 const BAKE: &str = "/lnrpc.Lightning/BakeMacaroon";
+const DELETE: &str = "/lnrpc.Lightning/DeleteMacaroonID";
 const CHECK: &str = "/lnrpc.Lightning/CheckMacaroonPermissions";
 
 impl LndClient {
@@ -30,6 +32,13 @@ impl LndClient {
             code: Code::Internal,
             message: error.to_string(),
         })
+    }
+
+    /// Revokes every macaroon that was baked with the root key of `role`.
+    #[doc(hidden)]
+    pub async fn revoke(&self, role: MacaroonRole) -> Result<(), LndError> {
+        let request = DeleteMacaroonIdRequest { root_key_id: role.root_key_id };
+        self.relay::<_, DeleteMacaroonIdResponse>(DELETE, request).await.map(drop)
     }
 
     /// Returns the calls of `role` that this client's macaroon does not permit.

@@ -1,5 +1,6 @@
 //! Bakes LND's macaroons. The admin macaroon stays in memory.
 
+use super::SetupOptions;
 use super::document::Document;
 use super::files::{Files, at, read_or_empty};
 use super::lnd_conf::{LndConf, with_notes};
@@ -66,12 +67,32 @@ impl Lnd {
         Ok(found)
     }
 
+    /// Revokes the macaroons of the join file. The link's comes last, so that a failure leaves the node receiving.
+    async fn revoke_replicas(&self, config: &Document) -> anyhow::Result<()> {
+        let link = config.path.with_file_name("link.macaroon");
+        for (role, path) in [(TRACKING, config.file("sending", "caller_macaroon")), (LINK, Some(link))] {
+            self.admin.revoke(role).await.map_err(explain)?;
+            let Some(path) = path else { continue };
+            let old = encoded::macaroon(&read_or_empty(&path)?).into_owned();
+            if encoded::is_of_lnd(&old) && self.suits(&old, role).await.map_err(explain)? {
+                let why = "this macaroon stays valid, because it has a root key of your own: pass the id from `lncli \
+                           printmacaroon` to `lncli deletemacaroonid`, and repeat the command";
+                return Err(at(&path, why));
+            }
+        }
+        Ok(())
+    }
+
     /// Brings all macaroons up to date, and returns those for the replicas: the link's, and the one for payments.
     pub(super) async fn bake_all(
         &self,
+        options: &SetupOptions,
         config: &Document,
         files: &mut Files,
     ) -> anyhow::Result<(Vec<u8>, Option<Vec<u8>>)> {
+        if options.replace_macaroons {
+            self.revoke_replicas(config).await?;
+        }
         for (section, role) in [("lnd", PROXY), ("sending", PAYING)] {
             if let Some(path) = config.file(section, "macaroon") {
                 self.update(&path, role, config, files).await?;

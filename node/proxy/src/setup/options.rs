@@ -39,6 +39,9 @@ pub struct SetupOptions {
     /// The cap for all payments in any 24 hours, with their fees.
     #[arg(long, value_name = "AMOUNT", requires = "sending", value_parser = satoshis)]
     pub(super) per_day: Option<i64>,
+    /// Revoke the replicas' macaroons in LND, and bake new ones. The cluster cannot use the node until it has the new join file.
+    #[arg(long)]
+    pub(super) replace_macaroons: bool,
 }
 
 fn host_without_port(text: &str) -> anyhow::Result<String> {

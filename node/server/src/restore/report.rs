@@ -194,28 +194,22 @@ impl Report<'_> {
         let first = replicas[0].0.display();
         let runs: Vec<_> =
             replicas.iter().map(|(path, _)| format!("     muxd run --config {}\n", path.display())).collect();
-        let mut steps = vec![
-            format!(
-                "{}Start {} with muxd {version} or later:\n{}",
-                if self.state.restore_gaps().is_empty() { "" } else { "Read the gaps below. " },
-                if replicas.len() == 1 { "the replica" } else { "each replica on its machine" },
-                runs.concat()
-            ),
-            format!(
-                "Check the cluster. Undetermined HTLCs: {}; their payments wait until the front nodes have reported on them.\n     \
-                 muxcli --config {first} status\n",
-                self.summary.in_doubt
-            ),
-            format!(
-                "Take a backup, because earlier ones do not lead to this cluster:\n     muxcli --config {first} backup save FILE\n"
-            ),
-        ];
+        let mut steps = vec![format!(
+            "{}Start {} with muxd {version} or later:\n{}",
+            if self.state.restore_gaps().is_empty() { "" } else { "Read the gaps below. " },
+            if replicas.len() == 1 { "the replica" } else { "each replica on its machine" },
+            runs.concat()
+        )];
+        steps.extend(self.joins());
+        let (sending, flags) = self.reconciliation();
+        steps.push(format!(
+            "Wait for the cluster, and take a backup, because earlier ones do not lead to it. Undetermined HTLCs: {}; their \
+             payments wait until the front nodes have reported on them.{sending}\n     \
+             muxcli --config {first} restore finish --backup FILE{flags}\n",
+            self.summary.in_doubt
+        ));
         if replicas.len() == 1 {
             steps.push(format!("On the machine that has ca.key, add more replicas:\n     muxd add-replica --dir DIR --id ID --like {first}\n"));
-        }
-        steps.extend(self.joins());
-        if self.state.has_used_sending() || !self.definition.possible_payers().is_empty() {
-            steps.push(self.reconciliation());
         }
         let numbered: Vec<_> =
             steps.iter().zip(1..).map(|(step, number)| format!("{number}. {step}")).collect();
@@ -237,24 +231,29 @@ impl Report<'_> {
         })
     }
 
-    fn reconciliation(&self) -> String {
-        let (path, definition) = (&self.request.replicas[0].0, self.definition);
-        if definition.reconciles_by_itself(self.state) {
-            return "Sending resumes by itself about two minutes after the start.\n".into();
+    /// Returns what the operator must know about outgoing payments, and the flags for `muxcli restore finish`.
+    fn reconciliation(&self) -> (String, &'static str) {
+        let definition = self.definition;
+        if !self.state.has_used_sending() && definition.possible_payers().is_empty() {
+            return (String::new(), "");
         }
-        let (check, flag) = if definition.knows_all_payers(self.state) {
-            ("Make sure that `muxcli payment status` lists every node that has paid, and run", "")
+        if definition.reconciles_by_itself(self.state) {
+            return (" Sending resumes by itself about two minutes after the start.".into(), "");
+        }
+        let (check, flags) = if definition.knows_all_payers(self.state) {
+            (
+                "Make sure that `muxcli payment status` lists every node that has paid",
+                " --former-replicas-stopped",
+            )
         } else {
             (
                 "Name every node that has had the right to pay since the backup, each with its own --payer",
-                " --payer NODE",
+                " --former-replicas-stopped --payer NODE",
             )
         };
-        format!(
-            "Sending is off until you reconcile the outgoing payments, because the restore may lack some. {check}:\n     \
-             muxcli --config {} payment reconcile --former-replicas-stopped{flag}\n",
-            path.display()
-        )
+        let why =
+            "Sending is off until you reconcile the outgoing payments, because the restore may lack some";
+        (format!("\n   {why}. {check}:"), flags)
     }
 }
 

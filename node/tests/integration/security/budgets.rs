@@ -182,7 +182,7 @@ fn a_restore_requires_a_reconciliation_only_if_the_cluster_could_send() {
     };
     assert!(!restore("before").contains("reconcile"));
     let text = restore("after");
-    assert!(text.contains("payment reconcile --former-replicas-stopped"), "{text}");
+    assert!(text.contains("restore finish --backup FILE --former-replicas-stopped"), "{text}");
     let definitions = crate::commands_support::CliDefinitions::new();
     for command in crate::commands_support::printed(text.split("Sending is off").last().unwrap()) {
         assert_eq!(definitions.check(&command), Ok(()));

@@ -21,11 +21,14 @@ impl SingleReplica {
     }
 }
 
+fn is_file_outdated(replica: &SingleReplica) -> bool {
+    replica.local("doctor").text.contains("no recovery file has been written since")
+}
+
 /// Rotates to key `number`. The name of each credential's file ends with the number of its key.
-fn rotate(replica: &SingleReplica, number: u8) {
+fn rotate(replica: &SingleReplica, number: u8, old_secret: &str) {
     let [old, new] =
         [number - 1, number].map(|key| ["admin", "budget", "desk"].map(|name| format!("{name}-{key}")));
-    let old_secret = replica.local("webhook secret 1").text;
     for _ in 0..2 {
         replica.run("muxcli keys rotate").is(0, &format!("Credential key {number} is in force"));
     }
@@ -46,7 +49,14 @@ fn rotate(replica: &SingleReplica, number: u8) {
     let finished = replica.run("muxcli keys finish");
     finished.is(0, "the admin token (");
     finished.is(0, "of application desk (");
-    replica.run("muxcli keys finish").is(0, "are refused");
+    assert!(is_file_outdated(replica), "only a file for the offline copy ends the reminder");
+    let copies = format!("muxcli keys finish --recovery-file {number}.toml --backup {number}.backup");
+    replica.run(&copies).is(0, "are refused");
+    assert!(!is_file_outdated(replica));
+    replica.run(&copies).is(1, "exists");
+    replica
+        .run(&format!("muxd restore --recovery-file {number}.toml --dry-run {number}.backup"))
+        .is(0, "stay invalid");
     for (old, new) in old.iter().zip(&new) {
         replica.refuses(old);
         replica.remote(new, "app list").is(0, "desk");
@@ -74,12 +84,16 @@ fn each_rotation_replaces_all_credentials_and_keeps_applications_budgets_and_sig
     replica.run("muxcli keys finish").is(1, "no rotation has begun");
     for number in [1, 2] {
         let stored = fs::read(replica.path("credential-keys")).ok();
+        let old_secret = replica.local("webhook secret 1").text;
         for flag in ["--replace-keys", "--clients-updated"] {
             replica.run("muxcli keys rotate").is(1, flag);
             assert!(fs::read(replica.path("credential-keys")).ok() == stored, "a refusal changed the keys");
-            replica.run(&format!("muxcli certificates renew {flag}")).is(0, "muxd recovery-file");
+            // `keys rotate` can take the second step itself.
+            let command =
+                if (number, flag) == (2, "--clients-updated") { "keys rotate" } else { "certificates renew" };
+            replica.run(&format!("muxcli {command} {flag}")).is(0, "muxd recovery-file");
         }
-        rotate(&replica, number);
+        rotate(&replica, number, &old_secret);
     }
 
     let file: toml::Table = fs::read_to_string(replica.path("credential-keys")).unwrap().parse().unwrap();
@@ -105,6 +119,7 @@ fn no_earlier_backup_or_recovery_file_revives_the_old_credentials() {
     let (mut replica, _) = SingleReplica::with_budget_admin();
     replica.run("muxd recovery-file --dir . --save-to old.toml").is(0, "old.toml");
     replica.copy("admin.macaroon", "old.macaroon");
+    replica.local("restore finish").is(1, "does not come from a restore");
     replica.local("backup save before").is(0, "verified");
     replica.run("muxcli keys rotate --keep-tls-keys").is(0, "are still valid");
     replica.local("backup save during").is(0, "verified");
@@ -122,6 +137,8 @@ fn no_earlier_backup_or_recovery_file_revives_the_old_credentials() {
         replica.remote(macaroon, "app list").is(1, "");
     }
     replica.remote("new/admin.macaroon", "app list").is(0, "No applications");
+    replica.remote("new/admin.macaroon", "restore finish --backup first").is(0, "Undetermined HTLCs: 0");
+    replica.local("backup inspect first").is(0, "mux-r");
     drop(process);
     for backup in ["before", "during"] {
         let restore = format!("muxd restore --recovery-file recovery.toml --dir from-{backup} {backup}");

@@ -95,7 +95,7 @@ pub(super) async fn resolve(
     Ok(render(as_json, &payment_json(&payment), &payment_text(&payment)))
 }
 
-pub(super) async fn reconcile(
+pub(in crate::muxcli) async fn reconcile(
     client: &mut Client,
     former_replicas_stopped: bool,
     payers: Vec<String>,

@@ -9,7 +9,7 @@ use mux_proto::mux::v1::{GetSendingStatusRequest, GetSendingStatusResponse, Outg
 use muxd_common::input::amount::format_amount;
 use serde_json::{Value, json as value};
 
-pub(super) async fn get(client: &mut Client) -> Result<GetSendingStatusResponse, Failure> {
+pub(in crate::muxcli) async fn get(client: &mut Client) -> Result<GetSendingStatusResponse, Failure> {
     client.call(CallEffect::Reads, GetSendingStatusRequest {}, SendingApi::get_sending_status).await
 }
 

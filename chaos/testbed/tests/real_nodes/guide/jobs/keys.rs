@@ -4,7 +4,7 @@ use super::super::{Page, Reader};
 use super::client::{ADMIN_TOKEN, Client, LNCLI_REFUSED, LND_ADMIN, MUXCLI_REFUSED, UNTRUSTED};
 use super::job::{Effort, Job};
 use super::lnd_macaroons::{accepted, join_file};
-use super::{API_ADDRESSES, OPERATIONS, REPLICAS, sending, webhook};
+use super::{API_ADDRESSES, OPERATIONS, REPLICAS, certificates, sending, webhook};
 use mux_testbed::receiver::Receiver;
 
 /// `first` has the `api.pem` from `muxd init`, and never gets another.
@@ -29,12 +29,13 @@ pub async fn replace(reader: &mut Reader, first: &Client, receiver: &Receiver) {
         client.assert_served().await;
     }
     assert_eq!(accepted(job.reader, &old_join).await, [false; 2]);
+    certificates::assert_one_chain(job.reader).await;
     assert_eq!(accepted(job.reader, &join_file(job.reader)).await, [true; 2]);
     job.reader.wait_healthy(2).await;
     job.reader.pay(&earlier_invoice, "alice").await;
     sending::pay_out(job.reader, &shop, 3).await;
     webhook::assert_delivered(job.reader, receiver).await;
-    job.end(Effort::only_commands(11)).await;
+    job.end(Effort::only_commands(8)).await;
 }
 
 /// Enters the commands, and does what the manual asks for between them. Returns the path of the application's new macaroon.
