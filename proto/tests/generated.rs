@@ -33,6 +33,7 @@ const FILES: &[&str] = &[
     "mux/v1/decommission.proto",
     "mux/v1/offer.proto",
     "mux/v1/recovery.proto",
+    "mux/v1/search.proto",
     "mux/raft/v1/raft.proto",
     "mux/raft/v1/relay.proto",
     "mux/proxy/v1/proxy.proto",

@@ -188,7 +188,7 @@ describe("webhooks, Lightning addresses, backups and the menu", () => {
         const current = await menu(page).locator("[aria-current]", { hasText: name }).boundingBox();
         assert(current.x >= 0 && current.x + current.width <= viewport.width, `${name} is off the screen`);
         const tops = await menu(page).evaluate((nav) => [...nav.children].map((link) => link.offsetTop));
-        assert.deepEqual([tops.length, new Set(tops).size], [11, 1]);
+        assert.deepEqual([tops.length, new Set(tops).size], [13, 1]);
         assert(await page.locator("header").evaluate((header) => header.scrollWidth <= innerWidth), "it is too wide");
       }
     }

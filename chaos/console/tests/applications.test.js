@@ -65,7 +65,7 @@ describe("applications and the Ledger page", () => {
     await click(page, "Log in");
     await sees(page, "Application shop");
     const links = page.getByRole("navigation", { name: "Pages", exact: true }).getByRole("link");
-    const pages = ["Invoices", "Offers", "Addresses", "Sending", "Applications", "Ledger"];
+    const pages = ["Invoices", "Offers", "Addresses", "Sending", "Search", "Applications", "Ledger"];
     assert.deepEqual(await links.allInnerTexts(), pages);
     await sees(page, "shop;=1+1;b");
     assert.equal(await page.locator("tbody tr").count(), 1);

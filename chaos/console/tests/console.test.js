@@ -135,7 +135,7 @@ describe("a cluster's console", () => {
     assert.equal(preflight.headers.get("access-control-allow-origin"), null);
   });
 
-  test("invoices are found by description, short hash and payment request, and paged in both directions", async () => {
+  test("invoices are paged in both directions, and found by description, short hash and payment request", async () => {
     const admin = readFileSync(demo.replicas[0].macaroon, "hex");
     const added = [];
     for (let number = 0; number < 30; number++) {
@@ -151,10 +151,10 @@ describe("a cluster's console", () => {
     await page.getByRole("searchbox").fill("order");
     await click(page, "Find");
     await sees(page, /Searched back to .+ Older ones may match/);
+    await click(page, "More");
+    await sees(page, "Order 0.");
     await page.getByRole("searchbox").fill("tea");
     await click(page, "Find");
-    await sees(page, "No invoices match");
-    await page.getByLabel("State").selectOption("All states");
     await sees(page.locator("tbody"), "Tea");
     assert.equal(await page.locator("tbody tr").count(), 1);
     await page.getByRole("searchbox").fill(`${Buffer.from(added[3].hash, "base64").toString("hex").slice(0, 10)}…`);
@@ -163,10 +163,13 @@ describe("a cluster's console", () => {
     assert.equal(await page.locator("tbody tr").count(), 1);
     await page.getByRole("searchbox").fill(` LIGHTNING:${added[7].payment_request.toUpperCase()} `);
     await click(page, "Find");
+    await sees(page, "Order 7.");
+    await page.locator("tbody a").click();
     await page.waitForURL(new RegExp(`${Buffer.from(added[7].hash, "base64").toString("hex")}$`));
     await click(page, "Cancel invoice");
     await page.goBack();
     await page.getByRole("dialog").waitFor({ state: "detached" });
+    await sees(page.locator("tbody"), "Order 7.");
     for (const [route, field] of [
       ["reference", "text"],
       ["qr", "payment_request"],
@@ -223,6 +226,7 @@ describe("a cluster's console", () => {
       overview: ".topology",
       invoices: "tbody",
       "front-nodes": ".balances li",
+      replicas: "tbody",
       firewall: "button.sort",
       webhooks: "h2",
     };
@@ -260,6 +264,7 @@ describe("a cluster's console", () => {
       ["invoices?state=INVOICE_STATE_OPEN", "tbody a"],
       [`invoices/${(await demo.json("invoice", "add", "1sat")).hash}`, ".qr"],
       ["front-nodes", "progress"],
+      ["replicas", "tbody"],
       ["firewall", "button.sort"],
       ["webhooks", "text=Your login cannot view this page"],
     ]) {
@@ -362,6 +367,7 @@ describe("a cluster's console", () => {
       await sees(page, effect);
       await click(page.getByRole("dialog"), verb);
     }
+    await go(page, "replicas");
     const other = ((await servedBy(page)) % 3) + 1;
     await click(page, `Drain replica ${other}`);
     await sees(page, "the failure of another replica stops payments");

@@ -96,7 +96,8 @@ describe("the Sending page", () => {
     await go(page, `payments/${paid.hash}`);
     await sees(page, HOSTILE);
     await go(page, "overview");
-    await sees(page, "Runbook: MuxBudgetNearlyUsed");
+    await page.getByRole("link", { name: "MuxBudgetNearlyUsed" }).click();
+    await page.getByRole("heading", { name: "Resolution" }).waitFor();
 
     const refused = await invoice(900);
     for (let count = 0; count < 23; count++) assert.match((await pay(refused, macaroon)).stderr, /the budget has/);
@@ -106,15 +107,10 @@ describe("the Sending page", () => {
     await hasRows(page, 2);
     await page.getByRole("link", { name: "Newest" }).click();
     await hasRows(page, 25);
-    await page.getByRole("searchbox").fill(paid.hash.slice(0, 10));
-    await page.keyboard.press("Enter");
-    await hasRows(page, 1);
     await page.getByLabel("State").selectOption("In flight");
     await sees(page, "No payments match");
     await alter(page, "sending/payments", () => ({ next_before_index: "9", reached_ms: "1000000000000" }));
     await sees(page, /Searched back to .*2001.* Older ones may match/);
-    await alter(page, "sending/payments", () => ({ reached_ms: undefined }));
-    await sees(page, "A replica before version 0.8.0 cannot search.");
     await page.unrouteAll({ behavior: "wait" });
   });
 

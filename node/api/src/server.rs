@@ -4,7 +4,7 @@ use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
     AddressApi, ApplicationApi, BooksApi, CertificateApi, ClockApi, Cluster, ConsoleApi, Context,
     CredentialKeyApi, DecommissionApi, DefinitionApi, FirewallApi, Invoices, JoinApi, LedgerApi,
-    LnmuxService, OfferApi, RecoveryApi, RouteHints, SendingApi, Webhooks, add_lnd_services,
+    LnmuxService, OfferApi, RecoveryApi, RouteHints, SearchApi, SendingApi, Webhooks, add_lnd_services,
     answer_elsewhere, refuse_if_suspended,
 };
 use crate::hidden_paths::hide_paths;
@@ -36,6 +36,7 @@ use mux_proto::mux::v1::offer_service_server::OfferServiceServer;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeServiceServer;
 use mux_proto::mux::v1::recovery_service_server::RecoveryServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
+use mux_proto::mux::v1::search_service_server::SearchServiceServer;
 use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
 use mux_proto::mux::v1::statement_service_server::StatementServiceServer;
 use mux_proto::mux::v1::webhook_service_server::WebhookServiceServer;
@@ -130,6 +131,7 @@ fn reflection() -> anyhow::Result<Routes> {
         .with_service_name("mux.v1.PayingNodeService")
         .with_service_name("mux.v1.RecoveryService")
         .with_service_name("mux.v1.RouteHintService")
+        .with_service_name("mux.v1.SearchService")
         .with_service_name("mux.v1.SendingService")
         .with_service_name("mux.v1.StatementService")
         .with_service_name("mux.v1.WebhookService")
@@ -171,6 +173,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(JoinServiceServer::new(JoinApi(Arc::clone(&context))))
         .add_service(OfferServiceServer::new(OfferApi(Arc::clone(&context))))
         .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))
+        .add_service(SearchServiceServer::new(SearchApi(Arc::clone(&context))))
         .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
         .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));
     let routes = add_lnd_services(routes, &context).into_axum_router();

@@ -41,13 +41,17 @@ mod lnurl;
 mod macaroon;
 mod member;
 mod offer;
+mod one_replica;
 mod output;
 mod paged_list;
 mod qr;
 mod recovery;
+mod refusals;
+mod restore;
 mod resubscribe;
 mod rollout;
 mod root_keys;
+mod search;
 mod sending;
 mod settings;
 mod status;
@@ -104,7 +108,7 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Certificates(command) => {
             return Box::pin(certificates::run(command, &cli.target, json)).await;
         }
-        Command::Keys(command) => return Box::pin(keys::run(command, &cli.target, json)).await,
+        Command::Keys(command) => return Box::pin(keys::run(command, &cli.target, json, formats)).await,
         Command::Doctor { strict } => return Box::pin(doctor::run(&cli.target, *strict, json)).await,
         _ => {}
     }
@@ -125,6 +129,7 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Status => status::status(&mut client, json).await?,
         Command::TransferLeader { target } => status::transfer_leader(&mut client, target, json).await?,
         Command::Invoice(command) => return invoice::run(client, command, json).await,
+        Command::Search(args) => return search::run(&mut client, args, json).await,
         Command::App(command) => return Box::pin(app::run(&mut client, command, json)).await,
         Command::Offer(command) => return Box::pin(offer::run(&mut client, command, json)).await,
         Command::Address(command) => address::run(&mut client, command, json).await?,
@@ -135,12 +140,15 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Htlc(command) => htlc::run(&mut client, command, json).await?,
         Command::Books(command) => return books::run(&client, command, json).await,
         Command::Decommission(step) => return Box::pin(decommission::run(&mut client, step, json)).await,
+        Command::Restore(RestoreCommand::Finish(args)) => {
+            return Box::pin(restore::finish(&mut client, args, json, formats)).await;
+        }
         Command::Restore(RestoreCommand::Accept { gaps: true }) => backup::accept_gaps(&client, json).await?,
         Command::Restore(RestoreCommand::Accept { gaps: false }) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,
         Command::Cluster(command) => run_cluster(&mut client, command, json).await?,
         Command::Member(command) => member::run(&mut client, command, json).await?,
-        Command::Drain { force } => drain::run(&client, force, json).await?,
+        Command::Drain { force } => drain::run(&client, &cli.target, force, json).await?,
         Command::BakeMacaroon(args) => macaroon::bake(&mut client, args, json).await?,
         Command::Macaroon(command) => macaroon::run(&mut client, command, json).await?,
         Command::Webhook(command) => webhook::run(&mut client, command, json).await?,

@@ -17,11 +17,14 @@ import { offersPage } from "./pages/offers.js";
 import { overviewPage } from "./pages/overview.js";
 import { paymentPage } from "./pages/payment.js";
 import { paymentsPage } from "./pages/payments.js";
+import { replicasPage } from "./pages/replicas.js";
+import { runbookPage } from "./pages/runbook.js";
+import { searchPage } from "./pages/search.js";
 import { webhooksPage } from "./pages/webhooks.js";
 import { badge, button, empty, foreign, loaded, notify } from "./parts.js";
 
 /** @import { Location, Page } from "./live.js" */
-/** @typedef {{ path: string, name: string, needs: string, open: (location: Location) => Page }} Section */
+/** @typedef {{ path: string, name: string, needs: string, orNeeds?: string, open: (location: Location) => Page }} Section */
 
 /** @type {Section[]} */
 const SECTIONS = [
@@ -45,13 +48,27 @@ const SECTIONS = [
     needs: "SendingService/GetSendingStatus",
     open: (location) => (location.id ? paymentPage(location) : paymentsPage(location)),
   },
+  {
+    path: "search",
+    name: "Search",
+    needs: "SearchService/SearchInvoices",
+    orNeeds: "SearchService/SearchPayments",
+    open: searchPage,
+  },
   { path: "applications", name: "Applications", needs: "ApplicationService/ListApplications", open: applicationsPage },
   { path: "ledger", name: "Ledger", needs: "LedgerService/ExportLedger", open: ledgerPage },
   { path: "front-nodes", name: "Front nodes", needs: "ConsoleService/GetOverview", open: frontNodesPage },
+  { path: "replicas", name: "Replicas", needs: "ConsoleService/GetOverview", open: replicasPage },
   { path: "firewall", name: "Firewall", needs: "FirewallService/GetFirewallStatus", open: firewallPage },
   { path: "webhooks", name: "Webhooks", needs: "WebhookService/ListWebhooks", open: webhooksPage },
   { path: "backup", name: "Backup", needs: "ClusterService/SaveBackup", open: backupPage },
 ];
+
+/** Every login can read the runbooks, which are not in the menu. @type {Section} */
+const RUNBOOKS = { path: "runbooks", name: "Runbooks", needs: "", open: runbookPage };
+
+/** @param {Section} section */
+const isPermitted = ({ needs, orNeeds = needs }) => !needs || may(needs) || may(orNeeds);
 
 const THEME_KEY = "mux-theme";
 
@@ -116,11 +133,11 @@ function logOut() {
 function openPage() {
   const [route = "", query] = location.hash.split("?");
   const [, path, id = ""] = route.split("/");
-  const section = SECTIONS.find((one) => (path ? one.path === path : may(one.needs)));
+  const section = path ? [...SECTIONS, RUNBOOKS].find((one) => one.path === path) : SECTIONS.find(isPermitted);
   const [previous, closer] = [shown, new AbortController()];
   closePage();
   const page =
-    section && may(section.needs)
+    section && isPermitted(section)
       ? section.open({ id, query: new URLSearchParams(query), signal: closer.signal })
       : refusal(section);
   shown = { path: section?.path ?? "", id, page, closer };
@@ -186,7 +203,7 @@ function view() {
       ),
     );
   const { cluster_name: name, network, replica_id: replica, application } = session.current;
-  const links = SECTIONS.filter((section) => may(section.needs)).map(({ path, name }) =>
+  const links = SECTIONS.filter(isPermitted).map(({ path, name }) =>
     h("a", { href: `#/${path}`, "aria-current": path === shown?.path && "page" }, name),
   );
   return [

@@ -261,36 +261,15 @@ export class Form {
 }
 
 /**
- * Returns the view of a form that searches invoices or payments.
+ * Returns the view of a search box.
  * @param {string} label
- * @param {string} value
  * @param {(text: string) => Promise<unknown>} find
  */
-export function searchForm(label, value, find) {
+export function searchForm(label, find) {
   const form = new Form((text) => find(text("search").trim()));
-  const props = {
-    type: "search",
-    name: "search",
-    id: "search",
-    key: value,
-    value,
-    placeholder: label,
-    "aria-label": label,
-  };
+  // The browser must not remember a preimage.
+  const props = { type: "search", name: "search", autocomplete: "off", placeholder: label, "aria-label": label };
   return () => form.view({ role: "search" }, h("input", props), h("button", { type: "submit" }, "Find"));
-}
-
-/**
- * Rejects a page from a replica that ignored the search, so that its rows are not taken for matches.
- * @template {{ reached_ms?: string }} T
- * @param {string | undefined} search
- * @param {Promise<T>} response
- * @returns {Promise<T>}
- */
-export async function searched(search, response) {
-  const page = await response;
-  if (search && page.reached_ms === undefined) throw new Error("A replica before version 0.8.0 cannot search.");
-  return page;
 }
 
 /**

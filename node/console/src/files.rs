@@ -8,8 +8,10 @@ use ring::digest::{Context, SHA256};
 use std::sync::LazyLock;
 
 macro_rules! embedded {
-    ($($name:literal,)*) => { [$(($name, include_str!(concat!("../assets/", $name)))),*] };
+    ($($name:literal,)*) => { [$(($name, include_str!(concat!("../assets/", $name))),)* RUNBOOKS] };
 }
+
+const RUNBOOKS: (&str, &str) = ("runbooks.txt", include_str!(concat!(env!("OUT_DIR"), "/runbooks.txt")));
 
 /// Each file's name and contents.
 const FILES: &[(&str, &str)] = &embedded![
@@ -27,6 +29,7 @@ const FILES: &[(&str, &str)] = &embedded![
     "live.js",
     "login.js",
     "main.js",
+    "markdown.js",
     "pages/addresses.js",
     "pages/applications.js",
     "pages/backup.js",
@@ -50,6 +53,9 @@ const FILES: &[(&str, &str)] = &embedded![
     "pages/payment.js",
     "pages/payments.js",
     "pages/qr.js",
+    "pages/replicas.js",
+    "pages/runbook.js",
+    "pages/search.js",
     "pages/topology.js",
     "pages/webhooks.js",
     "parts.js",
@@ -127,6 +133,7 @@ fn media_type(name: &str) -> &'static str {
     match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
+        Some("txt") => "text/plain; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/html; charset=utf-8",
     }

@@ -235,6 +235,10 @@ pub const RPCS: &[Rpc] = &[
     scoped("/routerrpc.Router/EstimateRouteFee", OFFCHAIN)
         .post("/v2/router/route/estimatefee")
         .without_quorum(),
+    scoped("/mux.v1.SearchService/SearchInvoices", READ_INVOICES)
+        .post("/mux/v1/search/invoices")
+        .without_quorum(),
+    scoped("/mux.v1.SearchService/SearchPayments", OFFCHAIN).post("/mux/v1/search/payments"),
     scoped("/mux.v1.SendingService/GetSendingStatus", OFFCHAIN).get("/mux/v1/sending").without_quorum(),
     scoped("/mux.v1.SendingService/ListOutgoingPayments", OFFCHAIN).get("/mux/v1/sending/payments"),
     scoped("/mux.v1.SendingService/GetOutgoingPayment", OFFCHAIN).unlimited().get("/mux/v1/sending/payment"),

@@ -17,6 +17,7 @@ mod offline;
 mod paid_offers;
 mod paying;
 mod replicas;
+mod search;
 mod typed;
 mod watching;
 

@@ -148,6 +148,9 @@ pub struct GetStatusResponse {
     /// members support the next level.
     #[prost(uint32, tag = "19")]
     pub feature_level: u32,
+    /// The id of the first replica that had the called replica's name. 0 before version 0.10.0.
+    #[prost(uint64, tag = "30")]
+    pub member_slot: u64,
     /// Absent unless the cluster was restored from a backup.
     #[prost(message, optional, tag = "29")]
     pub restoration: ::core::option::Option<RestorationStatus>,
@@ -438,6 +441,30 @@ pub struct ListHtlcsRequest {
 pub struct ListHtlcsResponse {
     #[prost(message, repeated, tag = "1")]
     pub htlcs: ::prost::alloc::vec::Vec<HtlcInfo>,
+    /// The latest refusals that the reachable replicas keep, oldest first and at most `limit`. Empty with `only_unresolved`.
+    #[prost(message, repeated, tag = "2")]
+    pub refusals: ::prost::alloc::vec::Vec<HtlcRefusal>,
+}
+/// An HTLC that the cluster failed back to its payer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HtlcRefusal {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub hash: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub front_node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "4")]
+    pub front_node_alias: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub chan_id: u64,
+    #[prost(uint64, tag = "6")]
+    pub htlc_id: u64,
+    #[prost(uint64, tag = "7")]
+    pub amount_msat: u64,
+    /// A human-readable explanation.
+    #[prost(string, tag = "8")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResolveHtlcRequest {
@@ -4682,7 +4709,7 @@ pub struct GetInvoiceTimelineResponse {
     /// False if there are more events to search now. Each call searches a limited number.
     #[prost(bool, tag = "3")]
     pub complete: bool,
-    /// The failed HTLCs that the reachable replicas remember. Each keeps the last 1,000 per front node, in memory only.
+    /// The invoice's latest refusals that the reachable replicas keep, oldest first.
     #[prost(message, repeated, tag = "4")]
     pub refusals: ::prost::alloc::vec::Vec<TimelineEntry>,
 }
@@ -7705,11 +7732,14 @@ pub struct CertificateReport {
     /// The challenge of the last order that this process has carried out.
     #[prost(bytes = "bytes", tag = "12")]
     pub last_order: ::prost::bytes::Bytes,
-    /// A new secp256k1 public key, to which the next order can encrypt `credential_keys`.
+    /// A new secp256k1 public key, to which the next order can encrypt `credential_keys` or `api_key`.
     #[prost(bytes = "bytes", tag = "20")]
     pub one_time_key: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "21")]
     pub endpoints: ::prost::alloc::vec::Vec<EndpointClientCas>,
+    /// Whether the replica reads `api_key` in an order.
+    #[prost(bool, tag = "22")]
+    pub accepts_api_key: bool,
 }
 /// The CAs from which an endpoint of a front node accepts client certificates.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7740,7 +7770,7 @@ pub struct InstallCertificatesRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallCertificatesResponse {}
-/// An empty field changes nothing. A certificate must be for the key in use, or for the new key of the last report.
+/// An empty field changes nothing. A certificate must be for the key in use, the new key of the last report, or `api_key`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateOrder {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7757,6 +7787,9 @@ pub struct CertificateOrder {
     /// The file `credential-keys`, encrypted to the `one_time_key` of the last report. Such an order changes nothing else.
     #[prost(bytes = "bytes", tag = "20")]
     pub credential_keys: ::prost::bytes::Bytes,
+    /// The private key of `api_cert`, which all replicas share. It is in PEM format, and encrypted like `credential_keys`.
+    #[prost(bytes = "bytes", tag = "21")]
+    pub api_key: ::prost::bytes::Bytes,
 }
 /// Generated client implementations.
 pub mod certificate_service_client {
@@ -11730,6 +11763,322 @@ pub mod recovery_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.v1.RecoveryService";
     impl<T> tonic::server::NamedService for RecoveryServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A record must match every field that is set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SearchRequest {
+    /// A part of a description, or the start of a payment hash or payment request. A whole hash, preimage or payment
+    /// request identifies its record, so the amount and the period are then ignored.
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    /// The requested or paid amount. An outgoing payment matches with or without its fee. Wallets round, so a whole
+    /// number of satoshis matches every amount that is less than one satoshi away.
+    #[prost(uint64, tag = "2")]
+    pub amount_msat: u64,
+    /// The period in which an invoice was created or paid, or an outgoing payment started, in milliseconds since the Unix
+    /// epoch. It includes `from_ms` and excludes `to_ms`. 0 leaves an end open.
+    #[prost(uint64, tag = "3")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub to_ms: u64,
+    /// The `next_cursor` of the previous page, or 0 for the first. Any replica can serve the next page.
+    #[prost(uint64, tag = "5")]
+    pub cursor: u64,
+    /// 0 means 100. At most 1,000.
+    #[prost(uint32, tag = "6")]
+    pub limit: u32,
+    /// Applies only to invoices. Outgoing payments always need a quorum.
+    #[prost(enumeration = "Consistency", tag = "7")]
+    pub consistency: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SearchResponse {
+    /// Newest first. Invoices that were created before the period come last.
+    #[prost(message, repeated, tag = "1")]
+    pub invoices: ::prost::alloc::vec::Vec<Invoice>,
+    #[prost(message, repeated, tag = "2")]
+    pub payments: ::prost::alloc::vec::Vec<OutgoingPayment>,
+    /// 0 after the last page. Each call examines a limited number of records, so an earlier page may be short or empty.
+    #[prost(uint64, tag = "3")]
+    pub next_cursor: u64,
+    /// If there is a next page, the time of the last record that this call examined, or 0.
+    #[prost(uint64, tag = "4")]
+    pub reached_ms: u64,
+}
+/// Generated client implementations.
+pub mod search_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// An application finds only its own records. The REST routes use POST, so that no URL contains a preimage.
+    #[derive(Debug, Clone)]
+    pub struct SearchServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SearchServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SearchServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SearchServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SearchServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// REST: POST /mux/v1/search/invoices.
+        pub async fn search_invoices(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SearchRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SearchService/SearchInvoices",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.SearchService", "SearchInvoices"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// REST: POST /mux/v1/search/payments.
+        pub async fn search_payments(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SearchRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SearchService/SearchPayments",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.SearchService", "SearchPayments"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod search_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SearchServiceServer.
+    #[async_trait]
+    pub trait SearchService: std::marker::Send + std::marker::Sync + 'static {
+        /// REST: POST /mux/v1/search/invoices.
+        async fn search_invoices(
+            &self,
+            request: tonic::Request<super::SearchRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
+        /// REST: POST /mux/v1/search/payments.
+        async fn search_payments(
+            &self,
+            request: tonic::Request<super::SearchRequest>,
+        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
+    }
+    /// An application finds only its own records. The REST routes use POST, so that no URL contains a preimage.
+    #[derive(Debug)]
+    pub struct SearchServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SearchServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SearchServiceServer<T>
+    where
+        T: SearchService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.SearchService/SearchInvoices" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::search_invoices(service, request))
+                }
+                "/mux.v1.SearchService/SearchPayments" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::search_payments(service, request))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SearchServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.SearchService";
+    impl<T> tonic::server::NamedService for SearchServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -5,7 +5,6 @@
 //! * `maintenance` finds the disabled nodes that must not be down.
 //! * `series`, `timeline` and `export` read the invoice events, in which `event_search` finds a time.
 //! * `inspection` serves the channels' balances, and the timeline that `cluster_events` records.
-//! * `reasons` explains failures.
 
 mod cluster_events;
 mod event_search;
@@ -13,7 +12,6 @@ mod export;
 mod inspection;
 mod maintenance;
 mod overview;
-mod reasons;
 mod receiving;
 mod replicas;
 mod series;
@@ -135,7 +133,7 @@ impl ConsoleService for ConsoleApi {
     }
 }
 
-fn within_limit(field: &str, text: String) -> Result<String, ApiError> {
+pub(super) fn within_limit(field: &str, text: String) -> Result<String, ApiError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(ApiError::Invalid(format!(
             "{field} is too long for a payment request: the limit is {TEXT_BYTES_MAX} bytes"

@@ -3,12 +3,11 @@
 use super::cancel_invoice::payment_hash;
 use super::context::Context;
 use super::error::ApiError;
-use super::search::SearchText;
+use super::search::{Filter, number_before};
 use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage, ScopedCell};
 use mux_raft::machine::ArchiveUnreadable;
-use mux_raft::machine::clock::Calendar;
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::Scope;
 use tonic::Response;
@@ -33,10 +32,10 @@ pub(super) async fn get_invoice(
     let hash = payment_hash(&request.hash)?;
     context.barrier(request.consistency).await?;
     let Some(found) = context.find_invoice(hash).await? else {
-        let why = format!(
-            "no invoice {hash} was found; a stateless invoice is not stored until its first HTLC arrives"
-        );
-        return Err(ApiError::NotFound(why).into());
+        // The caller may have passed a preimage, so the error does not repeat it.
+        let why = "no invoice with this hash was found; a stateless invoice is not stored until its first HTLC \
+                   arrives, and `muxcli search` finds an invoice by its preimage";
+        return Err(ApiError::NotFound(why.into()).into());
     };
     Ok(Response::new(proto::GetInvoiceResponse { invoice: Some(view::invoice(context, &found)) }))
 }
@@ -53,16 +52,15 @@ pub(super) async fn list_invoices(
         name => Scope::Application(context.application_named(name)?),
     };
     let scan = InvoiceScan {
+        order: InvoiceOrder::Added,
         after: request.after_add_index,
         newest_first: request.newest_first,
         limit,
         wanted,
-        search: SearchText::parse(&request.search)?,
-        from_ms: request.from_ms,
-        calendar: context.calendar(),
+        filter: Filter::new(&request.search, 0, (request.from_ms, 0), context.calendar())?,
     };
-    let (found, next) = context.read_page(scope, scan.search.is_some(), move |cell| scan.run(cell)).await?;
-    let Cursor { add_index: next_add_index, created_at_ms: reached_ms } = next.unwrap_or_default();
+    let (found, next) = context.read_page(scope, scan.filter.is_search(), move |cell| scan.run(cell)).await?;
+    let Cursor { index: next_add_index, time_ms: reached_ms } = next.unwrap_or_default();
     let reached_ms = context.calendar().date(reached_ms);
     let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
     Ok(Response::new(proto::ListInvoicesResponse { invoices, next_add_index, reached_ms }))
@@ -70,36 +68,47 @@ pub(super) async fn list_invoices(
 
 /// The last invoice that a scan examined.
 #[derive(Clone, Copy, Default)]
-struct Cursor {
-    add_index: u64,
-    created_at_ms: u64,
-}
-
-impl Cursor {
-    fn at(invoice: &Invoice) -> Self {
-        Self { add_index: invoice.add_index, created_at_ms: invoice.created_at_ms }
-    }
+pub(super) struct Cursor {
+    pub(super) index: u64,
+    pub(super) time_ms: u64,
 }
 
 /// A query for one filtered page of invoices.
-struct InvoiceScan {
-    /// The add index to start after (exclusive). With `newest_first`, the scan runs downwards and 0 starts at the
-    /// newest invoice.
-    after: u64,
-    newest_first: bool,
-    limit: usize,
+pub(super) struct InvoiceScan {
+    /// `Added` lists the invoices that were created in the filter's period, and `Decided` the others that were paid in it.
+    pub(super) order: InvoiceOrder,
+    /// The index to start after (exclusive). With `newest_first`, the scan runs downwards and 0 starts at the newest
+    /// invoice.
+    pub(super) after: u64,
+    pub(super) newest_first: bool,
+    pub(super) limit: usize,
     /// The states to include. Empty means all states.
-    wanted: Vec<InvoiceState>,
-    search: Option<SearchText>,
-    /// The earliest creation time to include.
-    from_ms: u64,
-    calendar: Calendar,
+    pub(super) wanted: Vec<InvoiceState>,
+    pub(super) filter: Filter,
 }
 
 impl InvoiceScan {
+    /// Makes a scan that would start at the newest invoice start at the end of its period.
+    pub(super) fn skip_later_invoices(&mut self, cell: ScopedCell<'_>) -> Result<(), ArchiveUnreadable> {
+        let Some(end_ms) = self.filter.end_ms().filter(|_| self.after == 0) else { return Ok(()) };
+        let newest = cell.list_invoices(InvoicePage { limit: 1, ..self.batch_after(0) })?;
+        let last = newest.first().map_or(0, |found| self.cursor_at(&found.invoice).index);
+        let before = number_before(end_ms, last, |after| {
+            let page =
+                InvoicePage { order: self.order, first: after + 1, last, newest_first: false, limit: 1 };
+            let next = cell.list_invoices(page)?.first().map(|found| self.cursor_at(&found.invoice));
+            Ok(next.map(|next| (next.index, next.time_ms)))
+        })?;
+        self.after = before.saturating_add(1);
+        Ok(())
+    }
+
     /// Returns the page, and the cursor if there is another page.
-    fn run(&self, cell: ScopedCell<'_>) -> Result<(Vec<FoundInvoice>, Option<Cursor>), ArchiveUnreadable> {
-        let (mut page, mut last) = (Vec::new(), Cursor { add_index: self.after, created_at_ms: 0 });
+    pub(super) fn run(
+        &self,
+        cell: ScopedCell<'_>,
+    ) -> Result<(Vec<FoundInvoice>, Option<Cursor>), ArchiveUnreadable> {
+        let (mut page, mut last) = (Vec::new(), Cursor { index: self.after, time_ms: 0 });
         if !self.wanted.is_empty() && self.wanted.iter().all(|state| IN_FLIGHT.contains(state)) {
             return Ok(self.in_flight(cell));
         }
@@ -108,14 +117,14 @@ impl InvoiceScan {
             return Ok((page, None));
         }
         for _ in 0..SCAN_BATCHES_MAX {
-            let batch = cell.list_invoices(self.batch_after(last.add_index))?;
-            let is_past = |found: &FoundInvoice| found.invoice.created_at_ms < self.from_ms;
+            let batch = cell.list_invoices(self.batch_after(last.index))?;
+            let is_past = |found: &FoundInvoice| self.filter.is_past(self.cursor_at(&found.invoice).time_ms);
             if batch.is_empty() || (self.newest_first && batch.iter().all(is_past)) {
                 return Ok((page, None));
             }
             let mut batch = batch.into_iter();
             for found in batch.by_ref() {
-                last = Cursor::at(&found.invoice);
+                last = self.cursor_at(&found.invoice);
                 if self.includes(&found.invoice) {
                     page.push(found);
                 }
@@ -124,8 +133,8 @@ impl InvoiceScan {
                 }
             }
             if page.len() == self.limit {
-                let more = batch.next().is_some()
-                    || !cell.list_invoices(self.batch_after(last.add_index))?.is_empty();
+                let more =
+                    batch.next().is_some() || !cell.list_invoices(self.batch_after(last.index))?.is_empty();
                 return Ok((page, more.then_some(last)));
             }
         }
@@ -134,8 +143,16 @@ impl InvoiceScan {
 
     fn includes(&self, invoice: &Invoice) -> bool {
         (self.wanted.is_empty() || self.wanted.contains(&invoice.state))
-            && self.calendar.date(invoice.created_at_ms) >= self.from_ms
-            && self.search.as_ref().is_none_or(|text| text.matches_invoice(invoice))
+            && self.filter.covers(self.cursor_at(invoice).time_ms)
+            && (self.order == InvoiceOrder::Added || !self.filter.covers(invoice.created_at_ms))
+            && self.filter.matches_invoice(invoice)
+    }
+
+    fn cursor_at(&self, invoice: &Invoice) -> Cursor {
+        match self.order {
+            InvoiceOrder::Decided => Cursor { index: invoice.decision_index, time_ms: invoice.decided_at_ms },
+            _ => Cursor { index: invoice.add_index, time_ms: invoice.created_at_ms },
+        }
     }
 
     /// Lists invoices in the states of [`IN_FLIGHT`] without reading the archive.
@@ -146,9 +163,9 @@ impl InvoiceScan {
             let invoices = invoices.filter(|invoice| {
                 (range.first..=range.last).contains(&invoice.add_index) && self.includes(invoice)
             });
-            invoices.map(|invoice| (Cursor::at(invoice), invoice.hash)).collect()
+            invoices.map(|invoice| (self.cursor_at(invoice), invoice.hash)).collect()
         });
-        matching.sort_unstable_by_key(|(at, _)| at.add_index);
+        matching.sort_unstable_by_key(|(at, _)| at.index);
         if self.newest_first {
             matching.reverse();
         }
@@ -163,9 +180,8 @@ impl InvoiceScan {
             (true, last) => (1, last.saturating_sub(1)),
             (false, last) => (last.saturating_add(1), u64::MAX),
         };
-        let order = InvoiceOrder::Added;
         InvoicePage {
-            order,
+            order: self.order,
             first,
             last,
             newest_first: self.newest_first,

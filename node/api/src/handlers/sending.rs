@@ -7,8 +7,8 @@ mod view;
 
 pub(super) use admin::{budget_limits, reconcile, require_budget_admin};
 pub(super) use availability::{headline, total_failure};
-pub(super) use history::events;
-pub(super) use view::budget;
+pub(super) use history::{events, require_complete, scan, views};
+pub(super) use view::{budget, description};
 
 use super::RpcResult;
 use super::audit_detail::AuditDetail as _;

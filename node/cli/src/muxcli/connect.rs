@@ -25,6 +25,7 @@ use mux_proto::mux::v1::join_service_client::JoinServiceClient;
 use mux_proto::mux::v1::paying_node_service_client::PayingNodeServiceClient;
 use mux_proto::mux::v1::recovery_service_client::RecoveryServiceClient;
 use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
+use mux_proto::mux::v1::search_service_client::SearchServiceClient;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use muxd_api::handlers::METADATA_KEY;
@@ -66,6 +67,7 @@ pub(super) type DefinitionApi = DefinitionServiceClient<Channel>;
 pub(super) type FirewallApi = FirewallServiceClient<Channel>;
 pub(super) type RecoveryApi = RecoveryServiceClient<Channel>;
 pub(super) type RouteHintApi = RouteHintServiceClient<Channel>;
+pub(super) type SearchApi = SearchServiceClient<Channel>;
 pub(super) type SendingApi = SendingServiceClient<Channel>;
 pub(super) type LightningApi = LightningClient<Channel>;
 
@@ -111,6 +113,10 @@ impl GrpcClient for FirewallApi {
 
 impl GrpcClient for RouteHintApi {
     const NEW: fn(Channel) -> Self = Self::new;
+}
+
+impl GrpcClient for SearchApi {
+    const NEW: fn(Channel) -> Self = |channel| Self::new(channel).max_decoding_message_size(200 << 20);
 }
 
 impl GrpcClient for SendingApi {

@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Check the cluster", &["status", "doctor", "console"]),
     ("Receive payments", &["invoice", "offer", "address", "lnurl", "webhook"]),
     ("Send payments", &["pay", "payment", "budget"]),
-    ("Account for payments", &["ledger", "books", "htlc"]),
+    ("Account for payments", &["search", "ledger", "books", "htlc"]),
     ("Grant access", &["app", "bakemacaroon", "macaroon", "keys"]),
     ("Manage front nodes", &["front-node", "hints", "firewall"]),
     ("Manage the cluster", &["settings", "member", "certificates", "drain", "transfer-leader", "cluster"]),

@@ -6,6 +6,7 @@ use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{self, json, pairs, render};
 use super::paged_list::PagedList;
+use super::refusals;
 use super::{create_invoice, htlc, qr, watch};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::add_invoice_request::What;
@@ -78,7 +79,12 @@ async fn show(
     let request = proto::GetInvoiceRequest { hash: hash.0.to_vec().into(), consistency: consistency(stale) };
     let invoice =
         client.call(CallEffect::Reads, request, InvoiceApi::get_invoice).await?.invoice.unwrap_or_default();
-    output::print(&if as_json { json(&to_json(&invoice)) } else { to_text(&invoice) })?;
+    let refused = refusals::of_invoice(client, hash).await;
+    let mut fields = to_json(&invoice);
+    fields["refusals"] =
+        refused.as_ref().map_or(Value::Null, |all| all.iter().map(refusals::to_json).collect());
+    let text = to_text(&invoice) + &refusals::to_text(&refused.unwrap_or_default());
+    output::print(&render(as_json, &fields, &text))?;
     if with_qr { qr::show(&invoice.payment_request, as_json) } else { Ok(()) }
 }
 
@@ -160,13 +166,17 @@ async fn settle(
 }
 
 fn invoice_table(with_owners: bool) -> PagedList {
+    PagedList::table(&header(with_owners), "No invoices.")
+}
+
+pub(super) fn header(with_owners: bool) -> Vec<&'static str> {
     let mut header = vec!["ADDED", "INDEX", "STATE", "AMOUNT", "RECEIVED", "HASH"];
     header.extend(with_owners.then_some("APPLICATION"));
     header.push("DESCRIPTION");
-    PagedList::table(&header, "No invoices.")
+    header
 }
 
-fn row(invoice: &proto::Invoice, with_owner: bool) -> Vec<String> {
+pub(super) fn row(invoice: &proto::Invoice, with_owner: bool) -> Vec<String> {
     let mut cells = vec![
         format_ms(invoice.created_at_ms),
         invoice.add_index.to_string(),

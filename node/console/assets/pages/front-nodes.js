@@ -1,15 +1,15 @@
-// The Front nodes page, which also lists the channels, the replicas and the unresolved HTLCs.
+// The Front nodes page, which also lists the channels and the unresolved HTLCs.
 
 import { get, may, post, session } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { channel, count, plural, sat, short, size, wholeSat } from "../format.js";
+import { channel, count, plural, sat, short, wholeSat } from "../format.js";
 import { Live } from "../live.js";
-import { badge, button, card, empty, factList, foreign, hiddenHeader, loaded, notify, table } from "../parts.js";
+import { badge, button, card, empty, factList, foreign, loaded, table } from "../parts.js";
 import { channelsCard } from "./channels.js";
 import { htlcBadge } from "./invoice.js";
 import { invoiceLink } from "./invoices.js";
-import { heldHtlcs, nodeState, replicaState } from "./topology.js";
+import { heldHtlcs, nodeState } from "./topology.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
@@ -43,11 +43,6 @@ export function frontNodesPage({ signal }) {
           ),
     ),
     channels(),
-    card(
-      "Replicas",
-      null,
-      loaded(cluster, (overview) => replicaTable(overview, refresh), { isCurrentWithoutQuorum: true }),
-    ),
     card(
       "Unresolved HTLCs",
       null,
@@ -131,81 +126,6 @@ function confirmMode(node, overview, refresh) {
     const mode = node.disabled ? "FRONT_NODE_MODE_ACTIVE" : "FRONT_NODE_MODE_DISABLED";
     await post("front-node/mode", { pub_key: node.pub_key, mode }, { idempotent: true });
     await refresh();
-  });
-}
-
-/**
- * @param {Overview} overview
- * @param {() => unknown} refresh
- */
-function replicaTable(overview, refresh) {
-  const rows = overview.replicas.map((replica) => {
-    const { tone, text } = replicaState(replica);
-    const links = overview.front_nodes
-      .filter((node) => node.link_owner === replica.id)
-      .map((node) => node.alias)
-      .join(", ");
-    const drain = () => confirmDrain(replica, links, overview, refresh);
-    return h(
-      "tr",
-      { key: replica.id },
-      h("td", {}, replica.id),
-      h("td", {}, badge(tone, text)),
-      h("td.wrap", {}, foreign(links || "–")),
-      h(
-        "td.wide",
-        {},
-        replica.disk_free_bytes === undefined ? "–" : size(replica.disk_free_bytes),
-        replica.disk_size_bytes && h("span.muted", {}, ` of ${size(replica.disk_size_bytes)}`),
-      ),
-      h("td.wide", {}, foreign(replica.zone || "–")),
-      h("td.wide", {}, foreign(replica.version)),
-      h(
-        "td.number",
-        {},
-        replica.reachable &&
-          may("ConsoleService/DrainReplica") &&
-          button("Drain", drain, { "aria-label": `Drain replica ${replica.id}` }),
-      ),
-    );
-  });
-  const wide = ["Free disk", "Zone", "Version"].map((name) => h("th.wide", { scope: "col" }, name));
-  return table("Replicas", ["Id", "Role", "Links", ...wide, hiddenHeader("Actions")], rows);
-}
-
-/**
- * @param {Message<"ReplicaOverview">} replica
- * @param {string} links
- * @param {Overview} overview
- * @param {() => unknown} refresh
- */
-function confirmDrain(replica, links, overview, refresh) {
-  const duties = [replica.leader && "the leadership", links && `the links of ${links}`].filter(Boolean).join(" and ");
-  const spare = overview.spare_replicas - Number(replica.voter && replica.ready);
-  const content = () => [
-    h(
-      "p",
-      {},
-      duties
-        ? `The replica hands ${duties} to the others, and then exits.`
-        : "The replica holds no link, and exits at once.",
-    ),
-    h("p", {}, "Kubernetes starts it again. Elsewhere, it stays down until you or its supervisor start it."),
-    spare < 0
-      ? h("p.bad-text", {}, "The cluster would lose its quorum, so it will refuse the drain.")
-      : h(
-          "p",
-          {},
-          spare
-            ? `While it is down, ${plural(spare, "more replica")} can fail.`
-            : "While it is down, the failure of another replica stops payments.",
-        ),
-  ];
-  openDialog({ title: `Drain replica ${replica.id}?`, content, action: "Drain", isDangerous: true }, async () => {
-    const drained = await post("replica/drain", { replica_id: replica.id });
-    [...drained.not_done, ...drained.warnings].forEach((warning) => notify(warning, "warn"));
-    notify(`Replica ${replica.id} is drained and is shutting down.`);
-    refresh();
   });
 }
 

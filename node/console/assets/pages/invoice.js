@@ -106,7 +106,7 @@ export function invoicePage({ id, signal }) {
               {},
               empty(
                 "The cluster has no invoice with this hash",
-                "A stateless invoice appears when its first part arrives.",
+                "A stateless invoice appears when its first part arrives. To find an invoice by its preimage, use Search.",
               ),
             ),
       ),

@@ -1,23 +1,12 @@
 // The list of invoices.
 
-import { ApiError, CODE, consistency, get, may, post } from "../api.js";
+import { consistency, get, may } from "../api.js";
 import { h } from "../dom.js";
 import { hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import {
-  amount,
-  badge,
-  button,
-  empty,
-  foreign,
-  loaded,
-  ownedTable,
-  searchExtent,
-  searchForm,
-  searched,
-  select,
-} from "../parts.js";
+import { amount, badge, button, empty, foreign, loaded, ownedTable, searchExtent, select } from "../parts.js";
 import { openCreateDialog, openExportDialog } from "./invoice-dialogs.js";
+import { searchBox } from "./search.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
@@ -64,28 +53,22 @@ export function invoicesPage({ query, signal }) {
   const state = /** @type {Invoice["state"][]} */ (Object.keys(STATES))
     .slice(1)
     .find((one) => one === query.get("state"));
-  const search = query.get("search") ?? "";
   const newer = query.get("newer");
   const start = newer ?? query.get("older") ?? "0";
   /** @param {Record<string, string>} cursor */
-  const link = (cursor) =>
-    `#/invoices?${new URLSearchParams({ ...(state && { state }), ...(search && { search }), ...cursor })}`;
-  // Each call searches a limited number of invoices, so a search or a rare state can need several. `resumeAt` is where the first
+  const link = (cursor) => `#/invoices?${new URLSearchParams({ ...(state && { state }), ...cursor })}`;
+  // Each call searches a limited number of invoices, so a rare state can need several. `resumeAt` is where the first
   // match was found. Each later poll searches one more stretch before it again, starting at `sweepAt`.
   let [resumeAt, sweepAt] = [start, start];
   /** @param {string} after */
   const read = (after) =>
-    searched(
-      search,
-      get("invoices", {
-        after_add_index: after,
-        newest_first: !newer,
-        limit: PAGE_SIZE,
-        consistency: consistency(),
-        states: state ? [state] : [],
-        search: search || undefined,
-      }),
-    );
+    get("invoices", {
+      after_add_index: after,
+      newest_first: !newer,
+      limit: PAGE_SIZE,
+      consistency: consistency(),
+      states: state ? [state] : [],
+    });
   /** @type {Live<Listing>} */
   const list = new Live(signal, 2_000, async (previous) => {
     let page = await read(sweepAt);
@@ -95,30 +78,21 @@ export function invoicesPage({ query, signal }) {
     const complete = page.invoices.length > 0 || page.next_add_index === "0";
     return { ...page, invoices: newer ? page.invoices.toReversed() : page.invoices, complete };
   });
-  const form = searchForm("Description, hash or payment request", search, async (text) => {
-    const reference = await post("invoice/reference", { text }, { idempotent: true }).catch((error) => {
-      if (!(error instanceof ApiError && error.code === CODE.INVALID_ARGUMENT)) throw error;
-    });
-    location.hash = reference ? `#/invoices/${hex(reference.hash)}` : link({ search: text });
-  });
+  const form = searchBox();
   /** @param {string} chosen */
   const filter = (chosen) => (location.hash = link({ state: chosen }));
   /** @param {Listing} listing */
   const rows = ({ invoices, next_add_index: next, reached_ms: reached, complete }) => {
-    const extent = searchExtent(reached, Boolean(newer));
-    if (!complete) return empty("Searching…", extent);
-    if (!invoices.length && start === "0" && !state && !search)
+    if (!complete) return empty("Searching…", searchExtent(reached, Boolean(newer)));
+    if (!invoices.length && start === "0" && !state)
       return empty("No invoices yet", "Invoices appear here as your applications create them.");
     const [first, last] = [invoices[0]?.add_index, invoices.at(-1)?.add_index];
     const [hasNewer, hasOlder] = newer ? [next !== "0", true] : [start !== "0", next !== "0"];
     return [
-      invoices.length
-        ? ownedTable("Invoices", ["Invoice", "State", "Amount#", "Description", "Created"], invoices, row)
-        : empty("No invoices match"),
+      invoices.length ? invoiceTable(invoices) : empty("No invoices match"),
       h(
         "nav.pager",
         { "aria-label": "Pages of invoices" },
-        search && next !== "0" && h("span.muted", {}, extent),
         start !== "0" && h("a.button", { key: "newest", id: "newest", href: link({}) }, "Newest"),
         hasNewer && first && h("a.button", { key: "newer", id: "newer", href: link({ newer: first }) }, "Newer"),
         hasOlder &&
@@ -157,6 +131,11 @@ export function invoicesPage({ query, signal }) {
     ),
   ];
   return { title: "Invoices", view };
+}
+
+/** @param {Invoice[]} invoices */
+export function invoiceTable(invoices) {
+  return ownedTable("Invoices", ["Invoice", "State", "Amount#", "Description", "Created"], invoices, row);
 }
 
 /**

@@ -9,6 +9,7 @@ import { Live } from "../live.js";
 import { Form, badge, button, card, copyButton, empty, factList, field, foreign, loaded, peerName } from "../parts.js";
 import { offerBadge, priceOf } from "./offers.js";
 import { qrCode, qrPlaceholder } from "./qr.js";
+import { openSearch } from "./search.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
@@ -78,8 +79,7 @@ function actions(offer, refresh) {
     });
   return [
     // A search for all 64 digits would be taken for a payment hash.
-    may("InvoiceService/ListInvoices") &&
-      h("a.button", { href: `#/invoices?search=${hex(offer.id).slice(0, 32)}` }, "Show invoices"),
+    may("SearchService/SearchInvoices") && button("Show invoices", () => openSearch(hex(offer.id).slice(0, 32))),
     offer.state !== "OFFER_STATE_EXPIRED" && may(`OfferService/${verb}Offer`) && button(`${verb} offer`, confirm),
   ];
 }

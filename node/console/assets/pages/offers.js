@@ -61,7 +61,7 @@ export function offerLink(id) {
 export function offersPage({ query, signal }) {
   const start = query.get("older") ?? "0";
   const list = new Live(signal, 2_000, () => get("offers", { before: start, limit: PAGE_SIZE }));
-  const form = searchForm("Offer or its id", "", async (text) => {
+  const form = searchForm("Offer or its id", async (text) => {
     const [found] = text ? (await get("offers", { offer: text })).offers : [];
     if (found) location.hash = `#/offers/${hex(found.id)}`;
   });

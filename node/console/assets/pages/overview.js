@@ -7,6 +7,7 @@ import { Live } from "../live.js";
 import { badge, card, foreign, loaded, tile } from "../parts.js";
 import { paymentsCard } from "./chart.js";
 import { timelineCard } from "./cluster-timeline.js";
+import { runbookLink } from "./runbook.js";
 import { heldHtlcs, topology } from "./topology.js";
 
 /** @import { Message } from "../api.js" */
@@ -178,28 +179,27 @@ function diskTile({ replicas }) {
 
 /** @param {Message<"Alarm">} one */
 function alarm(one) {
-  return finding(one, one.critical ? badge("bad", "Critical") : badge("warn", "Warning"), `Runbook: ${one.name}`);
+  return finding(one, one.critical ? badge("bad", "Critical") : badge("warn", "Warning"));
 }
 
 /** @param {Message<"Alarm">} one A replica before version 0.9.0 sends no areas. */
 function notChecked(one) {
-  const { name, expected, areas = [] } = one;
-  const note = areas.length ? `${name}, concerns: ${areas.join(", ")}` : name;
-  return finding(one, badge("plain", expected ? "Expected" : "Skipped"), note);
+  const { expected, areas = [] } = one;
+  return finding(one, badge("plain", expected ? "Expected" : "Skipped"), areas);
 }
 
 /**
  * @param {Message<"Alarm">} finding
  * @param {ReturnType<typeof badge>} mark
- * @param {string} note
+ * @param {string[]} [areas]
  */
-function finding({ summary, remedy = "", detail }, mark, note) {
+function finding({ name, summary, remedy = "", detail }, mark, areas = []) {
   const withCode = remedy.split("`").map((text, at) => (at % 2 ? h("code", {}, text) : text));
   const text = [
     h("p.strong", {}, foreign(summary)),
     h("p", {}, withCode),
     detail && h("p.muted", {}, "Detail: ", foreign(detail)),
-    h("p.muted", {}, note),
+    h("p.muted", {}, "Runbook: ", runbookLink(name), areas.length > 0 && `, concerns: ${areas.join(", ")}`),
   ];
   return h("li", {}, mark, h("div", {}, text));
 }

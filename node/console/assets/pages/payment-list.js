@@ -4,19 +4,9 @@ import { get } from "../api.js";
 import { h } from "../dom.js";
 import { hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import {
-  amount,
-  badge,
-  card,
-  empty,
-  foreign,
-  loaded,
-  ownedTable,
-  searchExtent,
-  searchForm,
-  searched,
-  select,
-} from "../parts.js";
+import { amount, badge, card, empty, foreign, loaded, ownedTable, searchExtent, select } from "../parts.js";
+import { runbookLink } from "./runbook.js";
+import { searchBox } from "./search.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location } from "../live.js" */
@@ -35,7 +25,9 @@ const STATES = {
 export const DOUBT_REMEDY = [
   "A payment in doubt stays in flight until its front node reports the outcome. Reconnect that node. If it is lost for good, ask the receiver, and record the outcome with ",
   h("code", {}, "muxcli payment resolve"),
-  ". Runbook: MuxPaymentInDoubt.",
+  ". Runbook: ",
+  runbookLink("MuxPaymentInDoubt"),
+  ".",
 ];
 
 /** @param {Payment} payment */
@@ -59,26 +51,20 @@ export function paymentList({ query, signal }) {
   const state = /** @type {Payment["state"][]} */ (Object.keys(STATES))
     .slice(1)
     .find((one) => one === query.get("state"));
-  const search = query.get("search") || undefined;
   const start = query.get("older") ?? "0";
   /** @param {Record<string, string>} cursor */
-  const link = (cursor) =>
-    `#/payments?${new URLSearchParams({ ...(state && { state }), ...(search && { search }), ...cursor })}`;
-  const list = new Live(signal, 2_000, () =>
-    searched(search, get("sending/payments", { before_index: start, limit: PAGE_SIZE, state, search })),
-  );
+  const link = (cursor) => `#/payments?${new URLSearchParams({ ...(state && { state }), ...cursor })}`;
+  const list = new Live(signal, 2_000, () => get("sending/payments", { before_index: start, limit: PAGE_SIZE, state }));
   /** @param {Message<"ListOutgoingPaymentsResponse">} page */
   const rows = ({ payments, next_before_index: next, reached_ms: reached }) => {
-    if (!payments.length && start === "0" && !state && !search)
+    if (!payments.length && start === "0" && !state)
       return empty("No payments yet", "Payments appear here as your applications send them.");
     return [
-      payments.length
-        ? ownedTable("Outgoing payments", ["Payment", "State", "Amount#", "Description", "Started"], payments, row)
-        : empty("No payments match"),
+      payments.length ? paymentTable(payments) : empty("No payments match"),
       h(
         "nav.pager",
         { "aria-label": "Pages of payments" },
-        (search || state) && next !== "0" && h("span.muted", {}, searchExtent(reached)),
+        state && next !== "0" && h("span.muted", {}, searchExtent(reached)),
         start !== "0" && h("a.button", { key: "newest", id: "newest", href: link({}) }, "Newest"),
         next !== "0" && h("a.button", { key: "older", id: "older", href: link({ older: next }) }, "Older"),
       ),
@@ -90,13 +76,14 @@ export function paymentList({ query, signal }) {
     state ?? "OUTGOING_PAYMENT_STATE_UNSPECIFIED",
     (chosen) => (location.hash = link({ state: chosen })),
   );
-  const form = searchForm(
-    "Description or hash",
-    search ?? "",
-    async (text) => (location.hash = link({ search: text })),
-  );
+  const form = searchBox();
   // The class gives the rows the same layout on a phone as those of invoices.
   return () => card("History", null, h("div.invoices", {}, h("div.toolbar", {}, form(), filter), loaded(list, rows)));
+}
+
+/** @param {Payment[]} payments */
+export function paymentTable(payments) {
+  return ownedTable("Outgoing payments", ["Payment", "State", "Amount#", "Description", "Started"], payments, row);
 }
 
 /**

@@ -7,6 +7,9 @@ import { count } from "../format.js";
 /** @typedef {Message<"ReplicaOverview">} Replica */
 /** @typedef {Message<"FrontNodeOverview">} FrontNode */
 
+export const LINK_EXPLANATION =
+  "A link is the connection over which one replica handles a front node's incoming payments. LND calls it the interceptor stream.";
+
 const BOX_HEIGHT = 50;
 const PROXY_HEIGHT = 24;
 const COLUMN_MIN = 100;
@@ -68,8 +71,9 @@ export function topology(overview) {
   const legend = h(
     "p.legend",
     {},
-    h("span.key.owner", {}, "Holds the interceptor stream"),
-    h("span.key.standby", {}, "Ready to take over"),
+    h("span.key.owner", {}, "Link"),
+    h("span.key.standby", {}, "Ready to take the link over"),
+    h("span", {}, LINK_EXPLANATION),
   );
   return [h("div.scroll", { role: "group", "aria-label": "Picture of the cluster", tabindex: 0 }, picture), legend];
 }

@@ -100,7 +100,7 @@ fn condition(subject: String, revision: u64, kind: &str, summary: String) -> Clu
 
 fn leader_condition(raft: &RaftStatus) -> Option<ClusterEvent> {
     let leader = raft.leader.filter(|_| raft.quorum)?;
-    let summary = format!("Replica {leader} became the leader in term {}.", raft.term);
+    let summary = format!("Replica {leader} became the leader.");
     Some(condition("leader".into(), raft.term, "election", summary))
 }
 

@@ -3,13 +3,15 @@
 use super::view;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use crate::handlers::search::SearchText;
+use crate::handlers::invoices::page_size;
+use crate::handlers::search::{Filter, number_before};
 use crate::handlers::{AFTER_SEQUENCE, RpcResult};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use mux_proto::mux::v1::{self, OutgoingPaymentState};
-use mux_raft::machine::State;
+use mux_raft::archive::ScopedCell;
 use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{PaymentHash, Scope};
 use muxd_common::task;
 use muxd_replica::sending::not_reconciled;
@@ -17,9 +19,6 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
-
-const PAGE_DEFAULT: usize = 100;
-const PAGE_MAX: usize = 1_000;
 
 /// The number of events that one page of a filtered listing examines.
 const SCAN_MAX: usize = 4_000;
@@ -39,7 +38,7 @@ pub(super) async fn find(context: &Context, hash: &[u8]) -> Result<OutgoingPayme
     found.ok_or_else(|| ApiError::NotFound(format!("the cluster has no outgoing payment with hash {hash}")))
 }
 
-async fn require_complete(context: &Context) -> Result<(), ApiError> {
+pub(in crate::handlers) async fn require_complete(context: &Context) -> Result<(), ApiError> {
     context.consensus.read_barrier().await?;
     if context.sender.needs_reconciliation() { Err(not_reconciled().into()) } else { Ok(()) }
 }
@@ -48,18 +47,24 @@ pub(super) async fn list(
     context: &Context,
     request: v1::ListOutgoingPaymentsRequest,
 ) -> Result<v1::ListOutgoingPaymentsResponse, ApiError> {
-    let period = request.from_ms..if request.to_ms == 0 { u64::MAX } else { request.to_ms };
-    if period.is_empty() {
-        return Err(ApiError::Invalid("the period is empty: its start must be before its end".into()));
-    }
     require_complete(context).await?;
+    scan(context, request, 0).await
+}
+
+/// Returns one page of payments. An amount of 0 matches all. Call [`require_complete`] first.
+pub(in crate::handlers) async fn scan(
+    context: &Context,
+    request: v1::ListOutgoingPaymentsRequest,
+    amount_msat: u64,
+) -> Result<v1::ListOutgoingPaymentsResponse, ApiError> {
+    let calendar = context.calendar();
+    let filter =
+        Filter::new(&request.search, amount_msat, (request.from_ms, request.to_ms), calendar.clone())?;
     let scope = match request.application.as_str() {
         "" => context.scope(),
         name => Scope::Application(context.application_named(name)?),
     };
-    let limit = if request.limit == 0 { PAGE_DEFAULT } else { PAGE_MAX.min(request.limit as usize) };
-    let search = SearchText::parse(&request.search)?;
-    let calendar = context.calendar();
+    let limit = page_size(request.limit);
     let (last, wanted) = (request.before_index.wrapping_sub(1), request.state());
     let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight {
         let mut events: Vec<_> = context.read_cluster(|state| {
@@ -70,15 +75,18 @@ pub(super) async fn list(
         (events, false)
     } else {
         let is_filtered =
-            wanted != OutgoingPaymentState::Unspecified || request.to_ms != 0 || search.is_some();
+            wanted != OutgoingPaymentState::Unspecified || request.to_ms != 0 || filter.is_search();
         // A payment has two events.
         let scan = if is_filtered { SCAN_MAX } else { 2 * limit + BATCH };
-        let read =
-            context.read_page(scope, search.is_some(), move |cell| cell.payment_events(1..=last, true, scan));
+        let end_ms = filter.end_ms().filter(|_| request.before_index == 0);
+        let read = context.read_page(scope, filter.is_search(), move |cell| {
+            let last = end_ms.map_or(Ok(last), |end_ms| sequence_before(cell, end_ms))?;
+            cell.payment_events(1..=last, true, scan)
+        });
         let events = read.await?;
         // The log time never decreases, so a payment that started before the period ends the search.
         let is_past =
-            events.iter().any(|(sequence, one)| *sequence == one.index && one.created_at_ms < period.start);
+            events.iter().any(|(sequence, one)| *sequence == one.index && filter.is_past(one.created_at_ms));
         let is_cut = events.len() == scan && !is_past;
         (events, is_cut)
     };
@@ -88,15 +96,13 @@ pub(super) async fn list(
     let starts = events.into_iter().filter(|(sequence, payment)| *sequence == payment.index);
     let mut found: Vec<_> = starts
         .map(|(_, payment)| payment)
-        .filter(|payment| period.contains(&calendar.date(payment.created_at_ms)))
+        .filter(|payment| filter.covers(payment.created_at_ms))
         .filter(|payment| wanted == OutgoingPaymentState::Unspecified || view::state(payment) == wanted)
         .collect();
-    if let Some(text) = search {
+    if filter.is_search() {
         // Decoding thousands of payment requests takes too long for an async thread.
-        let matches = move |payment: &OutgoingPayment| {
-            text.matches(&payment.hash, &view::description(payment).unwrap_or_default())
-        };
-        let matching = found.into_iter().filter(matches).take(limit + 1);
+        let matching =
+            found.into_iter().filter(move |payment| filter.matches_payment(payment)).take(limit + 1);
         found = context.console_work(move |_, _| Ok(matching.collect::<Vec<_>>())).await?;
     }
     if found.len() > limit {
@@ -104,12 +110,29 @@ pub(super) async fn list(
         (next_before_index, reached_ms) =
             found.last().map_or((0, 0), |payment| (payment.index, payment.created_at_ms));
     }
-    let doubts = context.sender.doubts();
-    let payments = found.iter().map(|payment| view::payment(context, payment, &doubts)).collect();
     Ok(v1::ListOutgoingPaymentsResponse {
-        payments,
+        payments: views(context, &found),
         next_before_index,
         reached_ms: calendar.date(reached_ms),
+    })
+}
+
+pub(in crate::handlers) fn views(
+    context: &Context,
+    payments: &[OutgoingPayment],
+) -> Vec<v1::OutgoingPayment> {
+    let doubts = context.sender.doubts();
+    payments.iter().map(|payment| view::payment(context, payment, &doubts)).collect()
+}
+
+/// Returns the sequence number after which all payments started at or after `time_ms`.
+fn sequence_before(cell: ScopedCell<'_>, time_ms: u64) -> Result<u64, ArchiveUnreadable> {
+    number_before(time_ms, cell.unscoped().read(State::payment_sequence), |after| {
+        let next = cell.payment_events(after + 1..=u64::MAX, false, 1)?.pop();
+        Ok(next.map(|(sequence, payment)| {
+            let end = payment.end.as_ref().filter(|end| end.sequence == sequence);
+            (sequence, end.map_or(payment.created_at_ms, |end| end.time_ms))
+        }))
     })
 }
 

@@ -76,7 +76,7 @@ pub(super) fn state(payment: &OutgoingPayment) -> OutgoingPaymentState {
     }
 }
 
-pub(super) fn description(payment: &OutgoingPayment) -> Option<String> {
+pub(in crate::handlers) fn description(payment: &OutgoingPayment) -> Option<String> {
     let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok()?;
     Some(invoice.raw_invoice().description()?.as_inner().0.clone())
 }

@@ -7,7 +7,7 @@ use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 
-pub(super) const PAYMENT_HEADER: [&str; 8] =
+pub(in crate::muxcli) const PAYMENT_HEADER: [&str; 8] =
     ["STARTED", "INDEX", "STATE", "AMOUNT", "FEE", "BUDGET", "HASH", "DESCRIPTION"];
 
 pub(super) fn state_name(payment: &OutgoingPayment) -> &'static str {
@@ -24,7 +24,7 @@ fn fee(payment: &OutgoingPayment) -> Option<String> {
     (payment.state() == OutgoingPaymentState::Succeeded).then(|| format_amount(payment.fee_msat))
 }
 
-pub(super) fn payment_row(payment: &OutgoingPayment) -> Vec<String> {
+pub(in crate::muxcli) fn payment_row(payment: &OutgoingPayment) -> Vec<String> {
     // An application's budget has its name, and can be deleted.
     let budget = if payment.application.is_empty() { &payment.budget_name } else { &payment.application };
     vec![
