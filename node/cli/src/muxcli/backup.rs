@@ -7,6 +7,7 @@ use super::args::{BackupCommand, ConnectionArgs};
 use super::connect::Client;
 use super::failure::Failure;
 use super::gaps;
+use super::one_replica;
 use super::output::{json, pairs, render};
 use crate::backup_encryption::{BackupFile, is_encrypted};
 use crate::formats::{Formats, Recipients};
@@ -43,6 +44,9 @@ pub(super) async fn run(
                 ));
             }
             let client = Client::connect(target).await?;
+            if *without_quorum {
+                one_replica::confirm(&client, target).await?;
+            }
             let mut request = client.stream(SaveBackupRequest { without_quorum: *without_quorum });
             if receipt.is_some() {
                 request.metadata_mut().insert(UNCONFIRMED_BACKUP, MetadataValue::from_static("true"));
@@ -71,6 +75,32 @@ pub(super) async fn run(
             confirm(&Client::connect(target).await?, backup).await?;
             Ok(text)
         }
+    }
+}
+
+/// The options of a command that ends a procedure after which earlier backups are outdated.
+#[derive(Debug, clap::Args)]
+pub struct FinalBackup {
+    /// Then save a backup, as `muxcli backup save` does. The file must not exist yet.
+    #[arg(long, value_name = "FILE")]
+    backup: Option<PathBuf>,
+    /// Encrypt that backup to this age public key (age1…). Can be repeated.
+    #[arg(long = "recipient", env = "MUXCLI_BACKUP_RECIPIENTS", value_delimiter = ',', value_name = "KEY")]
+    recipients: Vec<String>,
+}
+
+impl FinalBackup {
+    /// Saves the backup if it was asked for, and returns what is left for the operator to do.
+    pub(super) async fn save(&self, client: &Client, formats: &dyn Formats) -> Result<String, Failure> {
+        let Some(file) = &self.backup else {
+            return Ok("Take a backup, because earlier ones are outdated.".into());
+        };
+        let recipients = (!self.recipients.is_empty()).then(|| formats.recipients(&self.recipients));
+        let recipients = recipients.transpose().map_err(Failure::usage)?;
+        let request = client.stream(SaveBackupRequest { without_quorum: false });
+        let summary = save(client, request, file, recipients.as_deref()).await?;
+        drop(confirm(client, confirmation(&summary)).await);
+        Ok(format!("A verified backup is in {}. Store it away from the replicas.", file.display()))
     }
 }
 
