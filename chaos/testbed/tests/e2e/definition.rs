@@ -266,14 +266,16 @@ async fn a_reconciliation_needs_every_node_that_may_have_been_set_up_for_sending
     assert!(joined.done() && joined.err.contains("run `muxcli payment reconcile`"), "{joined:?}");
     // A reconciliation that has all its nodes then fails at once, instead of waiting for the fence.
     world.cluster.lnds[ALICE].process.kill().await.unwrap();
-    let command = ["payment", "reconcile", "--former-replicas-stopped"];
     for (flags, error) in [
         (&[][..], "nodes other than alice got the right to pay"),
         (&["--payer", "alice", "--payer", "bob"][..], "is not set up for sending"),
         (&["--payer", "alice"][..], "cannot read the payments of alice"),
     ] {
-        let refused = world.try_cli(0, &[&command[..], flags].concat()).await;
-        assert!(!refused.done() && refused.err.contains(error), "{refused:?}");
+        for command in [["payment", "reconcile"], ["restore", "finish"]] {
+            let refused =
+                world.try_cli(0, &[&command[..], &["--former-replicas-stopped"], flags].concat()).await;
+            assert!(!refused.done() && refused.err.contains(error), "{refused:?}");
+        }
     }
 }
 
