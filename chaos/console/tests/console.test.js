@@ -280,7 +280,12 @@ describe("a cluster's console", () => {
     }
     const token = await tokenOf(page);
     const { paths } = await (await demo.call("GET", "openapi.json")).json();
-    const reading = ["/mux/v1/invoice/reference", "/mux/v1/invoice/qr"];
+    const reading = [
+      "/mux/v1/invoice/reference",
+      "/mux/v1/invoice/qr",
+      "/mux/v1/search/invoices",
+      "/mux/v1/search/payments",
+    ];
     const writes = Object.keys(paths).filter(
       (path) => path.startsWith("/mux/") && paths[path].post && !reading.includes(path),
     );
