@@ -29,9 +29,10 @@ mod writer;
 
 pub use crate::log_chunk::LogChunk;
 #[doc(hidden)]
+pub use books::MAY_LACK_INTERNAL;
+#[doc(hidden)]
 pub use books::OVERLAP_MS;
 pub use books::RecoveredBooks;
-#[doc(hidden)]
 pub use branches::{ABANDONED_BRANCH, Branches, CopyScan};
 pub use format::{BackupHeader, BackupLabel};
 pub use reader::{BackupError, BackupSource, BackupSummary, inspect, inspect_source};

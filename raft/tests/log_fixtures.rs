@@ -218,6 +218,7 @@ fn current_commands() -> Vec<Command> {
         Command::DiskSpace(mux_raft::machine::disk_space::DiskSpaceCommand::Measured(Default::default())),
         Command::Clock(mux_raft::machine::clock::ClockCommand::Confirm { date_ms: 1 }),
         Command::WidenMargin,
+        mux_raft::machine::internal::InternalCommand::SetEnabled(false).into(),
     ]
 }
 

@@ -40,8 +40,9 @@ mod supervisor;
 mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
+pub(crate) use journal::holes;
 pub use journal::{
-    FenceView, JournalView, KnownHtlcs, gap_cause, gap_matters, is_late_bootstrap, is_provable,
+    FenceView, JournalView, KnownHtlcs, gap_cause, gap_matters, is_copied, is_late_bootstrap, is_provable,
     lacked_event_ms, log_position, tail_ms,
 };
 pub use links::Links;

@@ -1,8 +1,8 @@
-//! Finds the BOLT 12 offers that invoice events are about, and formats their details.
+//! Finds how the invoices of events were paid: for which BOLT 12 offer, and whether internally.
 
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
-use mux_raft::machine::model::Event;
+use mux_raft::machine::model::{Event, Invoice};
 use mux_raft::machine::offers::OfferPayment;
 use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{PaymentHash, Scope};
@@ -24,25 +24,46 @@ pub async fn of_events(
     blocking: &BlockingRunner,
 ) -> anyhow::Result<PaidOffers> {
     let last = consensus.state().read(State::last_offer_event);
-    let hashes: BTreeSet<_> =
-        events.iter().filter(|event| event.sequence <= last).map(|event| event.hash).collect();
-    let (mut paid, mut archived) = (PaidOffers::new(), Vec::new());
-    for hash in hashes {
+    let events = events.iter().filter(|event| event.sequence <= last);
+    details(events, (scope, consensus, blocking), Invoice::offer_payment).await
+}
+
+/// Returns the invoices that these events report as settled, and that were paid internally.
+pub(crate) async fn settled_internally(
+    events: &[Event],
+    scope: Scope,
+    consensus: &Arc<dyn Consensus>,
+    blocking: &BlockingRunner,
+) -> anyhow::Result<BTreeSet<PaymentHash>> {
+    let may_have_any = consensus.state().read(State::may_have_paid_internally);
+    let events = events.iter().filter(|event| may_have_any && event.state.is_decided());
+    let found =
+        details(events, (scope, consensus, blocking), |invoice| invoice.is_paid_internally().then_some(()));
+    Ok(found.await?.into_keys().collect())
+}
+
+async fn details<T: Send + 'static>(
+    events: impl Iterator<Item = &Event>,
+    (scope, consensus, blocking): (Scope, &Arc<dyn Consensus>, &BlockingRunner),
+    detail: fn(&Invoice) -> Option<T>,
+) -> anyhow::Result<BTreeMap<PaymentHash, T>> {
+    let (mut found, mut archived) = (BTreeMap::new(), Vec::new());
+    for hash in events.map(|event| event.hash).collect::<BTreeSet<_>>() {
         match consensus.state().scoped(scope).recent_invoice(&hash) {
-            Some(invoice) => paid.extend(invoice.offer_payment().map(|payment| (hash, payment))),
+            Some(invoice) => found.extend(detail(&invoice).map(|value| (hash, value))),
             None => archived.push(hash),
         }
     }
     if archived.is_empty() {
-        return Ok(paid);
+        return Ok(found);
     }
     let consensus = Arc::clone(consensus);
-    let read = move || -> Result<PaidOffers, ArchiveUnreadable> {
+    let read = move || -> Result<_, ArchiveUnreadable> {
         for hash in archived {
-            let found = consensus.state().scoped(scope).find_invoice(&hash)?;
-            paid.extend(found.and_then(|found| Some((hash, found.invoice.offer_payment()?))));
+            let one = consensus.state().scoped(scope).find_invoice(&hash)?;
+            found.extend(one.and_then(|one| Some((hash, detail(&one.invoice)?))));
         }
-        Ok(paid)
+        Ok(found)
     };
     Ok(blocking.run(BlockingWork::Archive, read).await??)
 }

@@ -9,6 +9,7 @@
 //!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
+//! * `internal`: the payments to the cluster's own invoices.
 //! * `blinded_hops`: the paths that must not reach LND. `node_records`: lists the nodes' payments.
 //! * `probes`: checks the paying macaroons and the caps. `payers`: what each node can send, for the status and the alarms.
 //! * `slots` and `queue`: each budget's share of HTLC slots. `quotas`: the bounds on work that costs a caller nothing.
@@ -21,6 +22,7 @@ mod declined;
 mod draining;
 mod exclusive;
 mod guard;
+mod internal;
 mod isolation;
 mod node_records;
 mod nodes;
@@ -41,6 +43,7 @@ mod watch;
 
 pub use guard::GuardedNet;
 pub use isolation::HashView;
+use muxd_lightning::keys::ClusterKeys;
 pub use nodes::{NodeRecord, PayingNodeError, PayingNodes};
 pub use payers::{Availability, Payer, amount_within};
 pub use probes::Obstacle;
@@ -54,7 +57,7 @@ use crate::definition::SET_UP_SENDING;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
-use mux_raft::machine::sending::{AttemptTag, OutgoingPayment, SendingCommand};
+use mux_raft::machine::sending::{AttemptTag, Outcome, OutgoingPayment, SendingCommand};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State, level};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, Scope};
 use parking_lot::Mutex;
@@ -85,7 +88,11 @@ pub struct Sender {
     stop: CancellationToken,
     /// Unset if only the API runs.
     nodes: OnceLock<PayingNodes>,
+    /// Unset if only the API runs.
+    keys: OnceLock<Arc<ClusterKeys>>,
     watches: Mutex<watch::TrackedAttempts>,
+    /// Since when no journal has confirmed the internal payments that wait for one.
+    unjournaled_since: Mutex<Option<Instant>>,
     permits: draining::SendPermits,
     quotas: quotas::Quotas,
     /// The demand for HTLC slots of recent payments, by index.
@@ -106,7 +113,9 @@ impl Sender {
             wiring,
             stop,
             nodes: OnceLock::new(),
+            keys: OnceLock::new(),
             watches: Mutex::default(),
+            unjournaled_since: Mutex::default(),
             permits: Default::default(),
             quotas: Default::default(),
             demands: Mutex::default(),
@@ -193,7 +202,13 @@ impl Sender {
         self.propose(self.end_command(end, sent_msat), deadline).await
     }
 
-    fn end_command(&self, end: SendingCommand, sent_msat: Option<Msat>) -> Command {
+    fn end_command(&self, mut end: SendingCommand, sent_msat: Option<Msat>) -> Command {
+        if let SendingCommand::EndAttempt { hash, tag, outcome: Outcome::Failed(failed), next: None } =
+            &mut end
+        {
+            let is_own = || self.open_payment(hash, *tag).is_some_and(|payment| self.is_to_cluster(&payment));
+            *failed = self.explain_own(is_own, failed.clone());
+        }
         let settled_at_ms = records::settled_at_ms_of(&end);
         self.read(|state| state.attempt_end(end, sent_msat, settled_at_ms))
     }

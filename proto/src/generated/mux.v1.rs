@@ -54,6 +54,9 @@ pub struct Settings {
     /// LND's API reports SETTLED at the settle decision, as LND does, instead of at the final resolution.
     #[prost(bool, optional, tag = "8")]
     pub lnd_settled_at_decision: ::core::option::Option<bool>,
+    /// The cluster pays its own invoices without a route. Needs feature level 14.
+    #[prost(bool, optional, tag = "9")]
+    pub internal_payments: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FrontNodeStatus {
@@ -554,6 +557,9 @@ pub struct Invoice {
     /// Set if the payer requested the invoice for a BOLT 12 offer.
     #[prost(message, optional, tag = "25")]
     pub offer: ::core::option::Option<OfferPayment>,
+    /// Whether the payer is a client of the same cluster, and no front node carries the HTLC.
+    #[prost(bool, tag = "26")]
+    pub internal: bool,
 }
 /// What a payer asked of a BOLT 12 offer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5898,6 +5904,9 @@ pub struct OutgoingPayment {
     /// What to do about a failed payment.
     #[prost(string, tag = "19")]
     pub remedy: ::prost::alloc::string::String,
+    /// Whether the payment is for one of the cluster's invoices, and takes no route.
+    #[prost(bool, tag = "20")]
+    pub internal: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOutgoingPaymentsRequest {
@@ -9955,6 +9964,9 @@ pub struct LedgerTotal {
     /// The change of the channel balances: received + hint fee - sent - routing fee.
     #[prost(int64, tag = "10")]
     pub net_msat: i64,
+    /// Whether these are the rows of payments without a route, which belong to no front node.
+    #[prost(bool, tag = "11")]
+    pub internal: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetStatementRequest {

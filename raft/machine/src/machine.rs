@@ -22,6 +22,7 @@
 //!   reconciliation after a restore ([`restoring`]). These rules call each other, so they share one handler.
 //! * `Refusals` (`refusals`): the HTLCs that links gave up without proposing them.
 //! * `SendingHandler` ([`sending`]): outgoing payments and budgets.
+//! * `InternalPayments` ([`internal`]): payments that are on both sides. `squatters`: hold invoices that must give up their hash.
 //! * `FrontNodeHandler` and `FrontNodeView` (`front_nodes`, `links`, `channels`): front nodes, their link owners and
 //!   sessions, and their channels. `HeightView` (`heights`): which block height applies.
 //! * `RecordHandler` (`index`): the records and their indexes. `shared` provides copy-on-write records.
@@ -68,6 +69,7 @@ mod handlers;
 mod heights;
 pub mod history;
 mod index;
+pub mod internal;
 mod invariants;
 #[doc(hidden)]
 pub mod ledger;
@@ -95,6 +97,7 @@ pub mod sending;
 mod shared;
 pub mod shares;
 pub mod snapshot;
+mod squatters;
 pub mod state;
 mod stores;
 mod unpaid;

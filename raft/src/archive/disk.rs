@@ -28,7 +28,7 @@ mod store;
 mod writer;
 
 use super::bounds::ArchiveBounds;
-use super::keys::{page_key, scoped_payment_key};
+use super::keys::{internal_payment_key, page_key, payment_key, scoped_payment_key};
 use super::records::{ALL_RECORDS, events_in, into_invoice, into_page, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveSpace, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
@@ -180,15 +180,15 @@ impl DiskArchive {
     fn find_payment(
         &self,
         tip: &ArchiveTip,
-        scope: Scope,
-        hash: &PaymentHash,
+        key: PaymentHash,
+        is_wanted: impl Fn(&OutgoingPayment) -> bool,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        let digest = digest_of(&scoped_payment_key(scope, hash));
+        let digest = digest_of(&key);
         self.find(
             tip,
-            |queue| queue.waiting.of_payment(tip, scope, hash).cloned(),
+            |queue| queue.waiting.of_payment(tip, key).cloned(),
             |queue| queue.lookup_hash(&digest),
-            |record| payment_in(&record).filter(|one| one.hash == *hash && scope.includes(one.owner())),
+            |record| payment_in(&record).filter(&is_wanted),
         )
     }
 
@@ -284,7 +284,15 @@ impl ArchiveLookup for DiskArchive {
         tip: &ArchiveTip,
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        self.find_payment(tip, Scope::Cluster, hash)
+        self.find_payment(tip, payment_key(hash), |one| one.hash == *hash && !one.is_internal())
+    }
+
+    fn internal_payment(
+        &self,
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.find_payment(tip, internal_payment_key(hash), |one| one.hash == *hash && one.is_internal())
     }
 
     fn owned_payment(
@@ -293,7 +301,8 @@ impl ArchiveLookup for DiskArchive {
         owner: ApplicationId,
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        self.find_payment(tip, Scope::Application(owner), hash)
+        let key = scoped_payment_key(Scope::Application(owner), hash);
+        self.find_payment(tip, key, |one| one.hash == *hash && one.owner() == Some(owner))
     }
 
     fn payment_events(

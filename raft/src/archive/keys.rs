@@ -33,6 +33,11 @@ pub(super) fn payment_key(hash: &PaymentHash) -> PaymentHash {
     PaymentHash(Sha256::new_with_prefix(b"outgoing payment").chain_update(hash.0).finalize().into())
 }
 
+/// Returns the key of an internal payment in the hash index. A payment over a route can have the same hash.
+pub(super) fn internal_payment_key(hash: &PaymentHash) -> PaymentHash {
+    PaymentHash(Sha256::new_with_prefix(b"internal payment").chain_update(hash.0).finalize().into())
+}
+
 /// Returns the key in the hash index under which a scope finds its latest payment with this hash.
 pub(super) fn scoped_payment_key(scope: Scope, hash: &PaymentHash) -> PaymentHash {
     let Scope::Application(owner) = scope else { return payment_key(hash) };
@@ -83,7 +88,8 @@ impl RecordKeys {
             }
             ArchiveRecord::Payment(payment) => {
                 let numbers = payment_numbers(payment);
-                Self { hash: Some(payment_key(&payment.hash)), numbers, ..Self::default() }
+                let key = if payment.is_internal() { internal_payment_key } else { payment_key };
+                Self { hash: Some(key(&payment.hash)), numbers, ..Self::default() }
             }
             ArchiveRecord::Parts { add_index, .. } => {
                 Self { numbers: vec![(InvoiceOrder::Parts, *add_index)], ..Self::default() }

@@ -1,4 +1,5 @@
 use super::bounds::ArchiveBounds;
+use super::keys::{internal_payment_key, payment_key, scoped_payment_key};
 use super::records::{RecordMap, events_in, into_page, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
@@ -103,7 +104,20 @@ impl ArchiveLookup for MemoryArchive {
             .inner
             .read()
             .records
-            .of_payment(tip, Scope::Cluster, hash)
+            .of_payment(tip, payment_key(hash))
+            .and_then(|new| payment_in(&new.record)))
+    }
+
+    fn internal_payment(
+        &self,
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Ok(self
+            .inner
+            .read()
+            .records
+            .of_payment(tip, internal_payment_key(hash))
             .and_then(|new| payment_in(&new.record)))
     }
 
@@ -113,8 +127,8 @@ impl ArchiveLookup for MemoryArchive {
         owner: ApplicationId,
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        let scope = Scope::Application(owner);
-        Ok(self.inner.read().records.of_payment(tip, scope, hash).and_then(|new| payment_in(&new.record)))
+        let key = scoped_payment_key(Scope::Application(owner), hash);
+        Ok(self.inner.read().records.of_payment(tip, key).and_then(|new| payment_in(&new.record)))
     }
 
     fn payment_events(

@@ -3,25 +3,53 @@
 use super::records::payment_in;
 use super::state_cell::StateCell;
 use super::{InvoiceOrder, InvoicePage, ScopedCell};
-use crate::machine::archive::ArchiveUnreadable;
+use crate::machine::State;
+use crate::machine::archive::{ArchiveTip, ArchiveUnreadable};
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{PaymentHash, Scope};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 impl StateCell {
-    /// Returns the latest payment with this hash. May block on disk I/O.
+    /// Returns the latest payment with this hash that is not internal. May block on disk I/O.
     ///
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_payment(&self, hash: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.find_with(
+            |state| state.payment_in_flight(hash).cloned(),
+            |tip| self.archive().payment(tip, hash),
+        )
+    }
+
+    /// Returns the latest internal payment with this hash. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn find_internal_payment(
+        &self,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        if !self.read(State::may_have_paid_internally) {
+            return Ok(None);
+        }
+        self.find_with(
+            |state| state.internal_payment(hash).cloned(),
+            |tip| self.archive().internal_payment(tip, hash),
+        )
+    }
+
+    fn find_with(
+        &self,
+        in_memory: impl Fn(&State) -> Option<OutgoingPayment>,
+        in_archive: impl Fn(&ArchiveTip) -> Result<Option<OutgoingPayment>, ArchiveUnreadable>,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         loop {
-            let (found, tip) =
-                self.read(|state| (state.payment_in_flight(hash).cloned(), *state.archive_tip()));
+            let (found, tip) = self.read(|state| (in_memory(state), *state.archive_tip()));
             if found.is_some() {
                 return Ok(found);
             }
-            let archived = self.archive().payment(&tip, hash)?;
+            let archived = in_archive(&tip)?;
             // Pruning moves a paid hash to a new record, which is beyond the tip that was read.
             if archived.is_some() || self.read(|state| state.archive_tip().first) == tip.first {
                 return Ok(archived);
@@ -51,9 +79,13 @@ impl ScopedCell<'_> {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_payment(&self, hash: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        let latest = self.cell.find_payment(hash)?;
-        let is_live = latest.as_ref().is_some_and(|one| !one.has_failed() && one.is_trackable_in(self.scope));
-        if is_live || self.scope == Scope::Cluster { Ok(latest) } else { self.owned_payment(hash) }
+        let both = self.cell.find_payment(hash)?.into_iter().chain(self.cell.find_internal_payment(hash)?);
+        let (live, failed): (Vec<_>, Vec<_>) = both.partition(|one| !one.has_failed());
+        match live.into_iter().find(|one| one.is_trackable_in(self.scope)) {
+            None if self.scope == Scope::Cluster => Ok(failed.into_iter().max_by_key(|one| one.index)),
+            None => self.owned_payment(hash),
+            live => Ok(live),
+        }
     }
 
     /// Returns the value of `follows` for a command that starts a payment in this scope. May block on disk I/O.
@@ -61,7 +93,11 @@ impl ScopedCell<'_> {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn payment_to_follow(&self, hash: &PaymentHash) -> Result<u64, ArchiveUnreadable> {
-        let known = [self.cell.find_payment(hash)?, self.owned_payment(hash)?];
+        let known = [
+            self.cell.find_payment(hash)?,
+            self.cell.find_internal_payment(hash)?,
+            self.owned_payment(hash)?,
+        ];
         Ok(known.iter().flatten().map(|payment| payment.index).max().unwrap_or(0))
     }
 

@@ -65,13 +65,24 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_invoice(&self, hash: &PaymentHash) -> Result<Option<FoundInvoice>, ArchiveUnreadable> {
-        let (found, tip, is_deleted) = self.read(|state| {
-            let found = state.invoice(hash).map(|invoice| FoundInvoice::in_memory(state, invoice));
-            (found, *state.archive_tip(), state.is_deleted(hash))
-        });
-        if is_deleted {
-            return Ok(None);
+        if self.read(|state| state.is_deleted(hash)) {
+            Ok(None)
+        } else {
+            self.find_invoice_even_if_deleted(hash)
         }
+    }
+
+    /// Returns the invoice that occupies a hash. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn find_invoice_even_if_deleted(
+        &self,
+        hash: &PaymentHash,
+    ) -> Result<Option<FoundInvoice>, ArchiveUnreadable> {
+        let (found, tip) = self.read(|state| {
+            (state.invoice(hash).map(|invoice| FoundInvoice::in_memory(state, invoice)), *state.archive_tip())
+        });
         if found.is_some() {
             return Ok(found);
         }
@@ -98,7 +109,8 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_parts(&self, invoice: &Invoice) -> Result<Vec<Part>, ArchiveUnreadable> {
-        let (found, tip) = self.read(|state| (state.parts_of(&invoice.hash).to_vec(), *state.archive_tip()));
+        let (found, tip) =
+            self.read(|state| (state.parts_of_invoice(invoice).to_vec(), *state.archive_tip()));
         if found.is_empty() && invoice.attempt > 0 {
             // Retention may have moved the record beyond the tip.
             self.archive().parts(&ArchiveTip { next: u64::MAX, ..tip }, invoice.add_index)

@@ -1,4 +1,4 @@
-use super::keys::{OwnedKeys, page_key, scoped_payment_key};
+use super::keys::{OwnedKeys, page_key};
 use super::{InvoiceOrder, RecordKeys};
 use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord};
 use crate::machine::ledger::LedgerPage;
@@ -80,14 +80,9 @@ impl RecordMap {
         self.with_key(tip, *hash).find(|new| matches!(new.record, ArchiveRecord::Invoice(_)))
     }
 
-    /// Returns the latest record of the outgoing payment with this hash among the records `tip.first..tip.next`.
-    pub(super) fn of_payment(
-        &self,
-        tip: &ArchiveTip,
-        scope: Scope,
-        hash: &PaymentHash,
-    ) -> Option<&Arc<NewRecord>> {
-        self.with_key(tip, scoped_payment_key(scope, hash))
+    /// Returns the latest record of an outgoing payment with this key among the records `tip.first..tip.next`.
+    pub(super) fn of_payment(&self, tip: &ArchiveTip, key: PaymentHash) -> Option<&Arc<NewRecord>> {
+        self.with_key(tip, key)
             .find(|new| matches!(new.record, ArchiveRecord::Payment(_) | ArchiveRecord::RefusedPayment(_)))
     }
 

@@ -40,7 +40,21 @@ impl<'a> ScopedCell<'a> {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_invoice(&self, hash: &PaymentHash) -> Result<Option<FoundInvoice>, ArchiveUnreadable> {
-        Ok(self.cell.find_invoice(hash)?.filter(|found| self.scope.includes(found.invoice.owner())))
+        Ok(self.own(hash, self.cell.find_invoice(hash)?))
+    }
+
+    /// Returns the invoice that the whole cell has for a hash if it is in the scope, or else the one that it displaced.
+    #[must_use]
+    pub fn own(&self, hash: &PaymentHash, found: Option<FoundInvoice>) -> Option<FoundInvoice> {
+        found.filter(|found| self.scope.includes(found.invoice.owner())).or_else(|| {
+            let invoice = self.cell.read(|state| state.displaced_invoice(self.scope, hash).cloned())?;
+            Some(FoundInvoice {
+                invoice,
+                htlcs: Vec::new(),
+                settle_deadline_height: None,
+                settle_deadline_ms: None,
+            })
+        })
     }
 
     /// Returns an invoice like [`StateCell::invoice_in_memory`].

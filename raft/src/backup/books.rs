@@ -13,6 +13,11 @@ use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+/// The cause of the gap of a cluster with internal payments whose Raft log was not replayed to its end.
+#[doc(hidden)]
+pub const MAY_LACK_INTERNAL: &str = "internal payments may be missing, because only a whole copy of the Raft log has them: \
+                                     check the applications' payments to each other by hand";
+
 /// The merged receipt of each payment hash.
 pub(super) const RECEIPTS: Map = Map::new("receipts");
 
@@ -48,6 +53,9 @@ pub struct RecoveredBooks {
     /// The pending HTLCs that are all that a proxy's downtime may hide.
     #[doc(hidden)]
     pub unexplained: BTreeMap<NodePubkey, Vec<PendingHtlc>>,
+    /// Whether the state may lack internal payments, which have no receipts. The caller clears it after a complete replay.
+    #[doc(hidden)]
+    pub may_lack_internal: bool,
     /// Whether a later generation has refused all earlier invoices.
     pub(super) follows_voiding: bool,
     backup_calendar: Calendar,
@@ -73,6 +81,7 @@ impl RecoveredBooks {
             scratch: replay.scratch,
             takeover: None,
             is_cluster_running: false,
+            may_lack_internal: backup.may_have_paid_internally(),
             backup: origin,
             front_nodes,
             cursors: BTreeMap::new(),
@@ -145,6 +154,7 @@ impl RecoveredBooks {
                 self.calendar = (origin, calendar);
             }
             JournalRecord::Voided(_) => self.follows_voiding |= origin.generation > self.backup.generation,
+            JournalRecord::PaysInternally(_) => self.may_lack_internal |= origin.follows(self.backup),
             JournalRecord::Receipt(_) | JournalRecord::Cluster(_) | JournalRecord::Calendar(..) => {}
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! Applies the merged receipts to a backup's state and archive, and starts a new generation.
 
+use super::books::MAY_LACK_INTERNAL;
 use super::books::{RECEIPTS, RecoveredBooks};
 use super::branches::ABANDONED_BRANCH;
 use super::replay::REPLAYED;
@@ -104,7 +105,7 @@ impl RecoveredBooks {
             append(archive, state.announce(hash, outcome, kind, owner))?;
         }
         let settling = state.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
-        report.announced_again.extend(settling.map(|invoice| invoice.hash));
+        report.announced_again.extend(settling.map(|invoice| invoice.hash).chain(state.promised_invoices()));
         let settled_since =
             self.highest_settle_index.saturating_sub(state.unraised_settle_index(backup_numbers[2]));
         let known = from_receipts.saturating_add(report.announced_again.len() as u64);
@@ -179,6 +180,9 @@ impl RecoveredBooks {
         if let Some(from_ms) = self.branches.abandoned_ms {
             self.gaps.push(RestoreGap { from_ms, ..gap(None, "", ABANDONED_BRANCH) });
         }
+        if self.may_lack_internal && !planted(Mutant::InternalIgnoresGap) {
+            self.gaps.push(gap(None, "", MAY_LACK_INTERNAL));
+        }
         if missing > 0 && self.gaps.is_empty() && !self.is_cluster_running {
             self.gaps.push(gap(None, "", &format!("at least {missing} settle indexes have no receipt")));
         }
@@ -216,7 +220,7 @@ impl Installer<'_> {
         {
             return Ok(());
         }
-        let former = self.find(&hash)?;
+        let former = self.find(&hash)?.filter(|former| !former.is_hidden_by(&receipt.invoice));
         if let Some(former) = former.as_ref().filter(|former| !may_replace(former, &receipt.invoice)) {
             if state.is_decided() && !former.is_same_payment(&receipt.invoice) {
                 self.report.conflicts.insert(hash);

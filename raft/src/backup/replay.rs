@@ -117,7 +117,7 @@ impl LogReplay {
             && let SendingCommand::Start { attempt: Ok(request), .. }
             | SendingCommand::EndAttempt { next: Some(request), .. } = &**sending
         {
-            self.payers.insert(request.node);
+            self.payers.extend((!request.node.is_internal()).then_some(request.node));
         }
     }
 

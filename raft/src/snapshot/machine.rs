@@ -10,6 +10,7 @@ use crate::machine::{ApplyOutcome, ArchiveTip, ArchiveUnreadable, Command, Envel
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, log_field, position};
 use crate::snapshot::Snapshot;
+use crate::types::NodePubkey;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -120,7 +121,10 @@ impl StateMachineAdapter {
                 match applied.and_then(|applied| keep_archived(archive.as_ref(), applied)) {
                     Ok(applied) => {
                         self.cell.hashes().note(at.index, state.chain_hash());
-                        if entry.envelope.as_ref().is_some_and(|envelope| is_awaited(&envelope.command)) {
+                        let is_internal = applied.nodes.iter().any(NodePubkey::is_internal);
+                        if is_internal
+                            || entry.envelope.as_ref().is_some_and(|envelope| is_awaited(&envelope.command))
+                        {
                             self.cell.note_awaited(at.index);
                         }
                         let decided = journal::decided(state, &applied.changes);
@@ -181,7 +185,7 @@ impl StateMachineAdapter {
 }
 
 fn is_awaited(command: &Command) -> bool {
-    matches!(command.base(), Command::Sending(_)) || command.is_revocation()
+    matches!(command.base(), Command::Sending(_) | Command::Internal(_)) || command.is_revocation()
 }
 
 /// Checks that the archive contains the records that a snapshot references. The state is unusable without its archive.

@@ -51,6 +51,7 @@ impl ReferenceModel {
             | Command::Extended(_)
             | Command::Definition(_)
             | Command::WidenMargin
+            | Command::Internal(_)
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

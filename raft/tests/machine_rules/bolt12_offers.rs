@@ -111,7 +111,7 @@ fn the_first_htlc_permanently_sets_the_offer_details_of_an_invoice_even_if_it_fa
 #[test]
 fn an_htlc_sets_no_offer_details_on_an_existing_invoice_or_below_the_offers_level() {
     let mut world = raised(1);
-    world.add(1, InvoiceKind::Hold, 1000);
+    world.add(1, InvoiceKind::Stored, 1000);
     world.hold(1, part(2, 9, 1, 1000));
     propose_for(&mut world, 1, whole_htlc(1, 1));
     propose_for(&mut world, 1, ProposedHtlc { secret: secret(3), ..whole_htlc(2, 2) });

@@ -92,11 +92,19 @@ fn the_limit_counts_open_stored_invoices_and_does_not_use_up_a_request_id() {
 }
 
 #[test]
-fn canceling_a_stateless_invoice_spares_another_owners_invoice_with_its_hash() {
-    let mut world = shared_cluster();
-    world.add_owned(2, 1, InvoiceKind::Hold);
-    assert_eq!(cancel_unseen(&mut world, 1, hash(1)), rejected(Rejection::UnknownInvoice(hash(1))));
-    assert_eq!(world.state_of(1), InvoiceState::Open);
+fn canceling_a_stateless_invoice_spares_another_owners_hold_invoice_until_level_14() {
+    for (feature_level, is_displaced) in [(level::SQUATTERS - 1, false), (level::SQUATTERS, true)] {
+        let mut world = MachineHarness::auto(2).at_level(feature_level);
+        (1..=2).for_each(|number| world.manage(add_application(number)));
+        world.add_owned(2, 1, InvoiceKind::Hold);
+        let reply = cancel_unseen(&mut world, 1, hash(1));
+        let expected = if is_displaced {
+            (Reply::Done, InvoiceState::Canceled, Some(app(1)))
+        } else {
+            (rejected(Rejection::UnknownInvoice(hash(1))), InvoiceState::Open, Some(app(2)))
+        };
+        assert_eq!((reply, world.state_of(1), world.find(1).owner()), expected);
+    }
 }
 
 #[test]

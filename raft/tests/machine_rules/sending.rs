@@ -1,5 +1,6 @@
 //! Outgoing payments and their budgets.
 
+mod internal;
 mod isolation;
 
 use super::*;

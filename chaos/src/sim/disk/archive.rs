@@ -134,6 +134,14 @@ impl ArchiveLookup for SimArchive {
         self.content.payment(tip, hash)
     }
 
+    fn internal_payment(
+        &self,
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.content.internal_payment(tip, hash)
+    }
+
     fn owned_payment(
         &self,
         tip: &ArchiveTip,

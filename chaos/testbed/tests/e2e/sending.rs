@@ -3,6 +3,7 @@
 mod applications;
 mod books;
 mod clocks;
+mod internal_payments;
 mod restores;
 mod shares;
 mod slow_nodes;

@@ -42,6 +42,7 @@ impl AuditDetail for Settings {
             max_held_per_channel,
             keep_finished_ms,
             lnd_settled_at_decision,
+            internal_payments,
         } = *self;
         given(&[
             ("auto_settle", auto_settle.map(|on| on.to_string())),
@@ -52,6 +53,7 @@ impl AuditDetail for Settings {
             ("max_held_per_channel", number(max_held_per_channel.map(u64::from))),
             ("keep_finished_ms", number(keep_finished_ms)),
             ("lnd_settled_at_decision", lnd_settled_at_decision.map(|on| on.to_string())),
+            ("internal_payments", internal_payments.map(|on| on.to_string())),
         ])
     }
 }

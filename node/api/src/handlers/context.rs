@@ -444,7 +444,8 @@ impl Context {
 
     /// Finds one of the caller's invoices in memory or in the archive.
     pub(super) async fn find_invoice(&self, hash: PaymentHash) -> Result<Option<FoundInvoice>, ApiError> {
-        Ok(self.find_any_invoice(hash).await?.filter(|found| self.scope.includes(found.invoice.owner())))
+        let found = self.find_any_invoice(hash).await?;
+        Ok(self.consensus.state().scoped(self.scope).own(&hash, found))
     }
 
     async fn find_any_invoice(&self, hash: PaymentHash) -> Result<Option<FoundInvoice>, ApiError> {
@@ -513,6 +514,10 @@ impl Context {
             }
         };
         Box::pin(self.check_disk_space(&command, request, deadline)).await?;
+        let command = match self.scope {
+            Scope::Cluster => command,
+            Scope::Application(id) => self.read_cluster(|state| state.for_caller(command, id)),
+        };
         let mut unknown = None;
         loop {
             let outcome = tokio::time::timeout_at(deadline, self.consensus.propose(command.clone(), request));

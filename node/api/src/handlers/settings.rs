@@ -5,6 +5,7 @@ use super::audit_detail::AuditDetail as _;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use mux_proto::mux::v1 as proto;
+use mux_raft::machine::internal::InternalCommand;
 use mux_raft::machine::model::Settings;
 use mux_raft::machine::{Command, State};
 use tonic::{Request, Response};
@@ -28,6 +29,12 @@ pub(super) async fn update_settings(
         context.submit(Command::SetSettledAtDecision { enabled }, fresh_request(), deadline).await?;
         tracing::info!(enabled, "changed the setting lnd_settled_at_decision");
     }
+    if let Some(enabled) = changes.internal_payments
+        && enabled != context.read_cluster(State::pays_internally)
+    {
+        context.submit(InternalCommand::SetEnabled(enabled).into(), fresh_request(), deadline).await?;
+        tracing::info!(enabled, "changed the setting internal_payments");
+    }
     if settings != current || changes.keep_finished_ms.is_none() {
         context.submit(Command::Configure(settings.clone()), fresh_request(), deadline).await?;
         tracing::info!(settings = to_proto(&settings).detail(), "changed the cluster settings");
@@ -48,6 +55,7 @@ pub(super) fn view(state: &State) -> proto::Settings {
     proto::Settings {
         keep_finished_ms: Some(state.keep_finished_ms().unwrap_or(0)),
         lnd_settled_at_decision: Some(state.settled_at_decision()),
+        internal_payments: Some(state.pays_internally()),
         ..to_proto(state.settings())
     }
 }

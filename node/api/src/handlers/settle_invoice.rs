@@ -70,7 +70,7 @@ impl Context {
         let confirmed = join_all(
             unresolved_at().into_iter().flatten().map(|node| links.confirm_settle(node, hash, time_ms)),
         );
-        // This replica may be the only one that does not reach a front node.
+        // This replica may be the only one that does not reach a front node. An internal part has none, and just finishes.
         let finished = async { while unresolved_at().is_some() && applied.changed().await.is_ok() {} };
         let why = tokio::select! {
             biased;

@@ -8,6 +8,7 @@ use mux_raft::machine::model::{
     Event, EventKind, FailReason, FinalState, Htlc, Invoice, InvoiceKind, InvoiceState, Verdict,
 };
 use mux_raft::machine::offers::OfferPayment;
+use mux_raft::types::NodePubkey;
 use mux_raft::types::{Msat, Preimage};
 use muxd_lightning::keys::ClusterKeys;
 
@@ -63,6 +64,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         set_timeout_at_ms: calendar
             .date(context.read_cluster(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0)),
         offer: invoice.offer_payment().as_ref().map(offer_payment),
+        internal: invoice.is_paid_internally(),
     }
 }
 
@@ -82,9 +84,14 @@ pub(super) fn collectable_msat(found: &FoundInvoice) -> Msat {
     Msat(lost.fold(found.invoice.set.as_ref().map_or(0, |set| set.sum_msat.0), u64::saturating_sub))
 }
 
+/// Returns a front node's key, which is empty for an internal payment.
+pub(super) fn node_key(node: &NodePubkey) -> bytes::Bytes {
+    if node.is_internal() { bytes::Bytes::new() } else { bytes(&node.0) }
+}
+
 pub(super) fn htlc(htlc: &Htlc) -> proto::HtlcInfo {
     proto::HtlcInfo {
-        front_node: bytes(&htlc.key.node.0),
+        front_node: node_key(&htlc.key.node),
         chan_id: htlc.key.chan_id,
         htlc_id: htlc.key.htlc_id,
         hash: bytes(&htlc.hash.0),

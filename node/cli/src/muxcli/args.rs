@@ -480,6 +480,9 @@ pub struct SettingsArgs {
     /// (true), or only when the HTLCs are final (false).
     #[arg(long, value_name = "BOOL", value_parser = switch)]
     pub lnd_settled_at_decision: Option<bool>,
+    /// Whether the cluster pays its own invoices at once, without a route or a fee.
+    #[arg(long, value_name = "BOOL", value_parser = switch)]
+    pub internal_payments: Option<bool>,
     /// Domain of the Lightning addresses, such as pay.example, or "none".
     #[arg(long, value_name = "DOMAIN")]
     pub lnurl_domain: Option<String>,
@@ -527,5 +530,6 @@ impl SettingsArgs {
             && self.max_held_per_channel.is_none()
             && self.keep_finished.is_none()
             && self.lnd_settled_at_decision.is_none()
+            && self.internal_payments.is_none()
     }
 }

@@ -70,7 +70,7 @@ pub(super) fn to_table(htlcs: &[HtlcInfo]) -> String {
 
 fn row(htlc: &HtlcInfo) -> Vec<String> {
     vec![
-        short(&htlc.front_node),
+        if htlc.front_node.is_empty() { "internal".into() } else { short(&htlc.front_node) },
         htlc.chan_id.to_string(),
         htlc.htlc_id.to_string(),
         short(&htlc.hash),

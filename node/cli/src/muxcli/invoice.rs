@@ -273,6 +273,7 @@ pub(super) fn to_json(invoice: &proto::Invoice) -> Value {
         "lightning_address": invoice.lightning_address,
         "application": invoice.application,
         "offer": invoice.offer.as_ref().map(offer_json),
+        "internal": invoice.internal,
         "htlcs": invoice.htlcs.iter().map(htlc::to_json).collect::<Vec<_>>(),
     })
 }

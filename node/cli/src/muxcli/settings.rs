@@ -30,6 +30,7 @@ pub(super) async fn run(
             max_held_per_channel: changes.max_held_per_channel,
             keep_finished_ms: changes.keep_finished.map(|keep| keep.ms),
             lnd_settled_at_decision: changes.lnd_settled_at_decision,
+            internal_payments: changes.internal_payments,
         });
         client
             .call(CallEffect::Idempotent, UpdateSettingsRequest { settings }, ClusterApi::update_settings)
@@ -40,6 +41,11 @@ pub(super) async fn run(
     if changes.lnd_settled_at_decision.is_some() && settings.lnd_settled_at_decision.is_none() {
         return Err(Failure::Refused(
             "the replica ignored --lnd-settled-at-decision: upgrade all replicas to 0.7.0 or later".into(),
+        ));
+    }
+    if changes.internal_payments.is_some() && settings.internal_payments.is_none() {
+        return Err(Failure::Refused(
+            "the replica ignored --internal-payments: upgrade all replicas to 0.10.0 or later".into(),
         ));
     }
     if !as_json {
@@ -120,6 +126,7 @@ fn to_text(settings: &Settings, definition: Option<&ClusterDefinition>) -> Strin
         ("max_held_per_channel", settings.max_held_per_channel().to_string()),
         ("keep_finished", keep_text(settings.keep_finished_ms())),
         ("lnd_settled_at_decision", settings.lnd_settled_at_decision().to_string()),
+        ("internal_payments", settings.internal_payments().to_string()),
     ];
     pairs(rows.into_iter().chain(definition.into_iter().flat_map(definition_rows)))
 }
@@ -143,5 +150,6 @@ pub(super) fn to_json(settings: &Settings) -> Value {
         "max_held_per_channel": settings.max_held_per_channel,
         "keep_finished_ms": settings.keep_finished_ms,
         "lnd_settled_at_decision": settings.lnd_settled_at_decision,
+        "internal_payments": settings.internal_payments,
     })
 }

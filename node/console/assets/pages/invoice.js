@@ -205,7 +205,7 @@ function parts(invoice, aliasOf) {
     h(
       "tr",
       {},
-      h("td", {}, foreign(aliasOf(htlc.front_node))),
+      h("td", {}, htlc.front_node ? foreign(aliasOf(htlc.front_node)) : "None: internal payment"),
       h("td.number", {}, amount(sat(htlc.outgoing_amount_msat))),
       h("td", { title: htlc.note || undefined }, htlcBadge(htlc)),
       h("td.mono", {}, channel(htlc.chan_id)),

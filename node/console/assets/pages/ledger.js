@@ -56,7 +56,7 @@ class Summary {
     for (const total of page.totals) {
       this.rows += BigInt(total.rows);
       addTotal(this.applications, total.application, total.application || "No application", total);
-      addTotal(this.frontNodes, total.front_node_key, total.front_node || "Unknown", total);
+      if (!total.internal) addTotal(this.frontNodes, total.front_node_key, total.front_node || "Unknown", total);
     }
     this.gaps.push(...page.gaps);
     this.notes.push(...page.notes);

@@ -108,7 +108,12 @@ function attempts(payment) {
       "li",
       {},
       failure ? badge("plain", "Failed") : paymentBadge(payment),
-      h("div", {}, h("p.strong", {}, "Through ", foreign(alias || short(key))), h("p", {}, foreign(failure))),
+      h(
+        "div",
+        {},
+        h("p.strong", {}, payment.internal ? "Internal, without a route" : ["Through ", foreign(alias || short(key))]),
+        h("p", {}, foreign(failure)),
+      ),
     ),
   );
   return h("ol.alarms", {}, items);

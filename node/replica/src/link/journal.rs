@@ -26,8 +26,9 @@ pub use fence::FenceView;
 pub(super) use fence::{FenceVerdicts, follow_fence, generation_source};
 pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};
 pub(super) use heads::{Comparison, Evidence, keep_compared};
-pub use log_copy::log_position;
+pub(crate) use log_copy::holes;
 pub(super) use log_copy::{copy_log, excuse_late_copies};
+pub use log_copy::{is_copied, log_position};
 pub use proof::{KnownHtlcs, is_provable};
 pub(super) use writer::keep_journal;
 

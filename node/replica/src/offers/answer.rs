@@ -1,6 +1,6 @@
 //! Answers one invoice request, without writing to the Raft log.
 
-use super::{MessagingError, MessengerSetup, OfferMessenger};
+use super::{FetchFailure, MessagingError, MessengerSetup, OfferMessenger};
 use anyhow::Context as _;
 use mux_proto::mux::proxy::v1::{FindMessageRouteRequest, QueuedMessage, SendMessageRequest};
 use mux_raft::blocking::WorkFailed;
@@ -8,6 +8,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::offers::{OfferId, OfferPayment};
 use mux_raft::types::{ApplicationId, Msat, NodePubkey};
 use muxd_lightning::blinding::BlindedInvoice;
+use muxd_offers::fetch::{Fetch, FetchedInvoice};
 use muxd_offers::message::{Contents, MessagePath, OnionMessage, Received, open, seal};
 use muxd_offers::request::{Request, RequestError, arrived_on_offer_path, refusal};
 use muxd_offers::transport::{probe_contents, transport_key};
@@ -125,6 +126,29 @@ impl OfferMessenger {
             Opened::Probe => return Some((None, refusal("the request is a probe"), path)),
         };
         Some((Some(outcome), reply, path))
+    }
+
+    /// Answers a request for one of the cluster's offers without an onion message.
+    ///
+    /// # Errors
+    /// The offer is not active, or does not allow the request.
+    pub async fn fetch_own(
+        self: &Arc<Self>,
+        fetch: &Fetch,
+    ) -> Result<(FetchedInvoice, BlindedInvoice), FetchFailure> {
+        let refused = |why: &dyn std::fmt::Display| FetchFailure::Refused(why.to_string());
+        let (Contents::InvoiceRequest(bytes), Some(path)) = (fetch.contents(), fetch.destinations().pop())
+        else {
+            unreachable!("a fetch has a request and a destination");
+        };
+        let request = Request::parse(&bytes, self.setup.network, self.read(State::date_ms))
+            .map_err(|why| refused(&why))?;
+        let (_, reply) = self.decide(Box::new(request)).await;
+        let invoice =
+            fetch.verify(&path, &reply, self.setup.wiring.clock.wall_ms()).map_err(|why| refused(&why))?;
+        // The cluster's own paths name their first node by its key.
+        let blinded = invoice.to_blinded(|_| None);
+        Ok((invoice, blinded))
     }
 
     /// Fails unless a front node has passed the reply to the payer, or to a node that will relay it.

@@ -19,18 +19,13 @@ pub struct HashView {
     pub latest: Option<OutgoingPayment>,
     /// The value of `follows` for a new payment.
     pub(super) follows: u64,
-    /// The cluster's latest payment, if it is another application's.
+    /// The cluster's latest payment over a route, if it is another application's.
     hidden: Option<OutgoingPayment>,
     scope: Scope,
 }
 
 impl HashView {
     fn read(cell: &StateCell, scope: Scope, hash: &PaymentHash) -> Result<Self, ArchiveUnreadable> {
-        if scope == Scope::Cluster {
-            let latest = cell.find_payment(hash)?;
-            let follows = latest.as_ref().map_or(0, |latest| latest.index);
-            return Ok(Self { latest, follows, hidden: None, scope });
-        }
         // This is read first, so that a new payment never follows one that the other reads have missed.
         let follows = cell.scoped(scope).payment_to_follow(hash)?;
         let hidden = cell.find_payment(hash)?.filter(|payment| !payment.is_trackable_in(scope));

@@ -10,6 +10,7 @@ use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::lnrpc::{Hop, HtlcAttempt, Payment, PaymentFailureReason as LndReason, Route};
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_raft::machine::internal::INTERNAL_CHAN_ID;
 use mux_raft::machine::sending::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome, OutgoingPayment,
     SendingCommand, Success,
@@ -195,6 +196,9 @@ pub fn lnd_payment(payment: &OutgoingPayment) -> Payment {
         creation_date: created_ms / 1_000,
         creation_time_ns: created_ms.saturating_mul(1_000_000),
         status: PaymentStatus::InFlight.into(),
+        htlcs: Vec::from_iter(
+            (payment.is_internal() && payment.end.is_none()).then(|| summary_htlc(payment, 0)),
+        ),
         ..Payment::default()
     };
     match payment.outcome() {
@@ -223,17 +227,22 @@ pub fn lnd_payment(payment: &OutgoingPayment) -> Payment {
 }
 
 /// Stands for the HTLCs that retention has removed or an operator has resolved, because clients need one that succeeded.
+/// It is also the HTLC of an internal payment.
 fn summary_htlc(payment: &OutgoingPayment, fee_msat: i64) -> HtlcAttempt {
-    let (sent_msat, ns) = (signed(payment.sent_msat()), |ms| signed(Msat(ms)).saturating_mul(1_000_000));
+    let (status, sent_msat) = match payment.end {
+        Some(_) => (HtlcStatus::Succeeded, payment.sent_msat()),
+        None => (HtlcStatus::InFlight, payment.amount_msat),
+    };
+    let (sent_msat, ns) = (signed(sent_msat), |ms| signed(Msat(ms)).saturating_mul(1_000_000));
     let total_amt_msat = sent_msat.saturating_add(fee_msat);
     let pub_key = payee(payment).unwrap_or(NodePubkey([0; 33])).to_string();
     let hop =
         Hop { pub_key, amt_to_forward: sent_msat / 1_000, amt_to_forward_msat: sent_msat, ..Hop::default() };
     let (total_amt, total_fees) = (total_amt_msat / 1_000, fee_msat / 1_000);
     HtlcAttempt {
-        status: HtlcStatus::Succeeded.into(),
+        status: status.into(),
         route: Some(Route {
-            hops: vec![hop],
+            hops: vec![Hop { chan_id: if payment.is_internal() { INTERNAL_CHAN_ID } else { 0 }, ..hop }],
             total_amt,
             total_amt_msat,
             total_fees,

@@ -17,6 +17,7 @@ use super::{SendError, Sender, not_reconciled};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::disk_space::NewWork;
+use mux_raft::machine::internal::InvoiceClaim;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::sending::{
     AttemptTag, Failure, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
@@ -55,6 +56,8 @@ pub struct Order {
     pub destination: Destination,
     /// Why the payment must fail without an attempt, if it must.
     pub refusal: Option<&'static str>,
+    /// Set if the invoice is the cluster's own, and the request allows it to be paid without a route.
+    pub claim: Option<InvoiceClaim>,
 }
 
 /// The result of a request to pay.
@@ -92,7 +95,7 @@ impl Started {
 
 impl Sender {
     /// Commits a payment by the deadline, and sends its first request.
-    pub async fn start(self: &Arc<Self>, order: Order, deadline: Instant) -> Result<Started, SendError> {
+    pub async fn start(self: &Arc<Self>, mut order: Order, deadline: Instant) -> Result<Started, SendError> {
         if self.was_just_paused() {
             let why = "this replica was paused, so the request may be outdated: send it again";
             return Err(SendError::Unavailable(why.into()));
@@ -101,10 +104,28 @@ impl Sender {
             let why = "this replica is shutting down, and has not sent the payment: use another replica";
             return Err(SendError::Unavailable(why.into()));
         };
-        let (hash, scope) = (order.hash, Scope::of(ApplicationId::of_budget_key(order.root_key)));
+        let scope = Scope::of(ApplicationId::of_budget_key(order.root_key));
+        let is_own = order.claim.is_some();
+        let claim = order.claim.take().filter(|_| self.is_on() && self.why_routed().is_none());
+        if claim.is_some() {
+            order.fee_limit_msat = Msat::ZERO;
+        }
         if let Some(why) = self.wait_for_turn(&order, scope, deadline).await? {
             return Ok(Started::Declined(why));
         }
+        match claim {
+            Some(claim) => Box::pin(self.start_internal((order, claim), (scope, deadline), permit)).await,
+            None => self.start_routed((order, is_own), (scope, deadline), permit).await,
+        }
+    }
+
+    async fn start_routed(
+        self: &Arc<Self>,
+        (order, is_own): (Order, bool),
+        (scope, deadline): (Scope, Instant),
+        permit: SendPermit,
+    ) -> Result<Started, SendError> {
+        let hash = order.hash;
         let (view, NodeSurvey { mut records, candidates }) = tokio::join!(
             self.current_view(scope, hash, deadline),
             Box::pin(self.survey(&hash, &order.destination, &[]))
@@ -135,6 +156,7 @@ impl Sender {
             (None, None) if has_usable => Err(failure(FailureReason::NoRoute, STARTS_AT_PAYER)),
             (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
         };
+        let attempt = attempt.map_err(|failed| self.explain_own(|| is_own, failed));
         let (quota, calls_max) = (self.quota(scope, Some(order.root_key)), self.calls_max(order.root_key));
         let take_record = |is_refused| quota.take_record(is_refused, calls_max);
         if let Some(why) = self.why_declined(&order, attempt.as_ref().err(), take_record) {
@@ -176,7 +198,7 @@ impl Sender {
     }
 
     /// Returns why a payment must not be recorded, if it must not. `may_record` learns whether it would be refused.
-    fn why_declined(
+    pub(super) fn why_declined(
         &self,
         order: &Order,
         refusal: Option<&Failure>,
@@ -202,7 +224,7 @@ impl Sender {
     }
 
     /// Returns a caller's view of a hash by a linearizable read.
-    async fn current_view(
+    pub(super) async fn current_view(
         &self,
         scope: Scope,
         hash: PaymentHash,
@@ -246,7 +268,7 @@ impl Sender {
     }
 
     /// Returns the call's payment after it has ended, or else the payment that a concurrent call started.
-    async fn own_or_blocking(
+    pub(super) async fn own_or_blocking(
         &self,
         scope: Scope,
         hash: PaymentHash,
@@ -276,6 +298,9 @@ impl Sender {
 
     /// Returns a front node's name for messages.
     pub fn alias(&self, node: &NodePubkey) -> String {
+        if node.is_internal() {
+            return "internal".into();
+        }
         self.read(|state| state.front_node(node).map_or_else(|| node.short(), |front| front.alias.clone()))
     }
 }

@@ -9,6 +9,7 @@ use mux_proto::lndapi::lnrpc::HtlcAttempt;
 use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_raft::machine::sending::{AttemptRequest, AttemptTag, SendingCommand};
 use mux_raft::machine::{Command, State};
+use mux_raft::types::Msat;
 use mux_raft::types::{PaymentHash, Scope};
 use muxd_common::task;
 use std::collections::{BTreeMap, BTreeSet};
@@ -166,8 +167,10 @@ impl Sender {
 
     /// Returns the payments in doubt, each with the reason.
     pub fn doubts(&self) -> BTreeMap<PaymentHash, String> {
-        let watches = self.watches.lock();
-        watches.tracked.values().filter_map(|watch| Some((watch.hash, watch.doubt()?.clone()))).collect()
+        let (internal, watches) = (self.internal_doubts(), self.watches.lock());
+        internal
+            .chain(watches.tracked.values().filter_map(|watch| Some((watch.hash, watch.doubt()?.clone()))))
+            .collect()
     }
 
     /// Returns whether a request that arrives now may have waited in a socket while the process was paused.
@@ -193,6 +196,9 @@ impl Sender {
             metrics::counter!("mux_outgoing_payments_total", "result" => "failed").absolute(totals.failed);
             metrics::counter!("mux_outgoing_sent_msat_total").absolute(totals.sent_msat);
             metrics::counter!("mux_outgoing_fees_msat_total").absolute(totals.fees_msat);
+            let (internal, Msat(internal_msat)) = state.internal_totals();
+            metrics::counter!("mux_internal_payments_total").absolute(internal);
+            metrics::counter!("mux_internal_paid_msat_total").absolute(internal_msat);
             metrics::gauge!("mux_outgoing_payments_in_flight").set(state.payments_in_flight().len() as f64);
             let oldest_ms = state.payments_in_flight().map(|payment| payment.created_at_ms).min();
             let age_ms = oldest_ms.map_or(0, |created_ms| state.time_ms().saturating_sub(created_ms));

@@ -104,6 +104,8 @@ impl FeedReader<'_> {
         let addresses =
             self.addresses.current().of_events(page.events.iter(), self.consensus, self.blocking).await?;
         let offers = paid_offers::of_events(&page.events, self.scope, self.consensus, self.blocking).await?;
+        let internal =
+            paid_offers::settled_internally(&page.events, self.scope, self.consensus, self.blocking).await?;
         let notification = |mut change: Change| {
             let Change { sequence, time_ms, hash, .. } = change;
             // A payment from a late journal keeps the id with which an earlier cluster may have delivered it.
@@ -113,7 +115,13 @@ impl FeedReader<'_> {
                     (sequence, state.calendar().date(time_ms))
                 })
             });
-            Notification { sequence, time_ms, hash, message: Message::with_offer(&change, offers.get(&hash)) }
+            let is_internal = change.state.is_decided() && internal.contains(&hash);
+            Notification {
+                sequence,
+                time_ms,
+                hash,
+                message: Message::with_details(&change, offers.get(&hash), is_internal),
+            }
         };
         let calendar = self.consensus.state().read(|state| state.calendar().clone());
         let changes =

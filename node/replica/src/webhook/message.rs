@@ -82,6 +82,8 @@ struct InvoiceData {
     lightning_address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     offer: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    internal: bool,
 }
 
 #[derive(Serialize)]
@@ -93,6 +95,8 @@ struct PaymentData<'a> {
     amount_msat: u64,
     fee_msat: Option<u64>,
     failure: Option<&'a str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    internal: bool,
     #[serde(flatten)]
     explanation: Option<Explanation<'a>>,
 }
@@ -130,6 +134,10 @@ impl Message {
     /// Builds the message for a state change of an invoice that may be for a BOLT 12 offer.
     #[must_use]
     pub fn with_offer(change: &Change, offer: Option<&OfferPayment>) -> Self {
+        Self::with_details(change, offer, false)
+    }
+
+    pub(super) fn with_details(change: &Change, offer: Option<&OfferPayment>, internal: bool) -> Self {
         let state = state_name(change.state);
         let data = InvoiceData {
             sequence: change.sequence,
@@ -139,6 +147,7 @@ impl Message {
             set_id: change.set_id.map(|id| hex::encode(id.0)),
             lightning_address: change.lightning_address.clone(),
             offer: offer.map(paid_offers::to_json),
+            internal,
         };
         // The id includes the time, because a restore by version 0.7.0 or earlier reused sequence numbers.
         let id = format!("evt_{}_{}", change.sequence, change.time_ms);
@@ -153,10 +162,11 @@ impl Message {
             Some(Outcome::Succeeded(success)) => ("SUCCEEDED", Some(success.fee_msat.0), None),
             Some(Outcome::Failed(failure)) => ("FAILED", None, Some(failure.detail.as_str())),
         };
-        let attempts = payment.attempts.iter().map(|attempt| AttemptData {
-            front_node: attempt.request.node.to_string(),
-            failure: attempt.failure.as_ref().map(|failure| &*failure.detail),
-        });
+        let attempts =
+            payment.attempts.iter().filter(|_| !payment.is_internal()).map(|attempt| AttemptData {
+                front_node: attempt.request.node.to_string(),
+                failure: attempt.failure.as_ref().map(|failure| &*failure.detail),
+            });
         let explanation = failure.map(|_| Explanation {
             destination: payee(payment).map(|payee| payee.to_string()),
             attempts: attempts.collect(),
@@ -170,15 +180,16 @@ impl Message {
             amount_msat: payment.amount_msat.0,
             fee_msat,
             failure,
+            internal: payment.is_internal(),
             explanation,
         };
         let time_ms = payment_event_time(sequence, payment);
         let state_name = state.to_ascii_lowercase();
-        // A restore may give an event a new sequence number. A hash succeeds at most once, and a tag is random.
+        // A restore may give an event a new sequence number. A hash succeeds at most once over a route, and a tag is random.
         let id = match (payment.id.is_signed(), fee_msat) {
             (false, _) => format!("pay_{sequence}_{time_ms}"),
-            (true, Some(_)) => format!("pay_{}_{state_name}", payment.hash),
-            (true, None) => format!("pay_{}_{state_name}", hex::encode(&payment.id.0[..8])),
+            (true, Some(_)) if !payment.is_internal() => format!("pay_{}_{state_name}", payment.hash),
+            (true, _) => format!("pay_{}_{state_name}", hex::encode(&payment.id.0[..8])),
         };
         Self::new(id, format!("payment.{state_name}"), time_ms, data)
     }

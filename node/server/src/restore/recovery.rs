@@ -74,6 +74,13 @@ struct NodeStandings {
 /// Receives each recovered payment.
 pub type PaymentSink<'a> = dyn FnMut(&Invoice, &Calendar) -> io::Result<()> + Send + 'a;
 
+fn still_running(alias: &str) -> RestoreError {
+    RestoreError::Refused(format!(
+        "the cluster is still running: it shows a quorum to the proxy of {alias}. Nothing was changed. Replace \
+         lost replicas instead, or stop the cluster first. For a drill, add --dry-run"
+    ))
+}
+
 impl JournalSources<'_> {
     /// Changes the state and its archive. `dir` becomes the data directory, and has the temporary data. Blocks between its calls.
     pub async fn recover(
@@ -101,10 +108,7 @@ impl JournalSources<'_> {
         if let Some(alias) =
             fences.used_by_running_cluster.as_ref().filter(|_| options.refuses_running_cluster)
         {
-            return Err(RestoreError::Refused(format!(
-                "the cluster is still running: it shows a quorum to the proxy of {alias}. Nothing was changed. Replace \
-                 lost replicas instead, or stop the cluster first. For a drill, add --dry-run"
-            )));
+            return Err(still_running(alias));
         }
         let noted = dir.filter(|_| !fences.fenced.is_empty()).map(note_fencing_restore);
         noted.transpose().map_err(RestoreError::Storage)?;
@@ -121,8 +125,11 @@ impl JournalSources<'_> {
         books.branches = branches;
         let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
         let has_fork = books.branches.has_fork;
-        let NodeStandings { unfenced, incomplete, complete_payers } =
+        let NodeStandings { unfenced, incomplete, mut complete_payers } =
             self.standings(state, &fences.fenced, &if has_fork { BTreeMap::new() } else { logs });
+        books.may_lack_internal &= !incomplete.is_empty();
+        // Sending must then not resume by itself, because an internal payment may be unknown.
+        complete_payers.retain(|_| !books.may_lack_internal);
         let unexplained = books.unexplained.values().flatten().map(|htlc| htlc.hash).collect();
         books.takeover = Some(Takeover {
             token: fences.token,

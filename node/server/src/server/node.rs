@@ -182,6 +182,8 @@ impl Node {
             let _clocks = read_clocks(&context, &links, &clock);
             context.webhook_failures.get_or_init(|| failures);
             context.sender.enable(paying);
+            let internal = Arc::clone(&context.sender).advance_internal(keys);
+            task::spawn(streams.clone().run_until_cancelled_owned(Box::pin(internal)));
             consensus.set_relay_handler(Arc::<Context>::downgrade(&context));
             let drains = context.drain_orders();
             let api = ApiRoutes::new(Arc::clone(&context), admission).await?;

@@ -20,6 +20,7 @@ use super::links::unknown;
 use super::model::{Event, FrontNodeExtra, FrontNodeMode, GAP_GRACE_MS, GAP_MS, Settings};
 use super::ownership::Ownership;
 use super::reply::{Alarm, ApplyOutcome, Rejection, Reply, invalid};
+use super::squatters::check_caller;
 use super::state::{LogPosition, State};
 use crate::invariants;
 use crate::mutant::{Mutant, planted};
@@ -190,13 +191,16 @@ impl State {
         let reply = if let Some((_, reply)) = known {
             reply.clone()
         } else {
+            self.displace_squatters(step, &envelope.command);
             let named = envelope.command.invoice_hash();
             let named =
                 named.and_then(|hash| self.core.invoice(&hash).or_else(|| self.recalled.invoices.get(&hash)));
-            let reply = match self.check_share(&envelope.command, named) {
-                Ok(()) => self.execute_extended(step, &envelope.command, extension),
-                Err(rejection) => Reply::Rejected(rejection),
-            };
+            let caller = extension.and_then(|extension| extension.caller);
+            let reply =
+                match check_caller(caller, named).and_then(|()| self.check_share(&envelope.command, named)) {
+                    Ok(()) => self.execute_extended(step, &envelope.command, extension),
+                    Err(rejection) => Reply::Rejected(rejection),
+                };
             self.receiving(step).run_due();
             self.try_gates(step, &envelope.command);
             if let Some(id) = envelope.request_id
@@ -357,6 +361,7 @@ impl State {
             Command::DiskSpace(command) => self.execute_disk_space(command),
             Command::Clock(command) => self.execute_clock(command),
             Command::WidenMargin => self.widen_margin(),
+            Command::Internal(command) => self.execute_internal(step, command),
             Command::Definition(command) => self.execute_definition(step, command),
             Command::Extended(_) => invalid("a command has two extensions"),
         }
@@ -413,6 +418,7 @@ impl State {
             | Command::DiskSpace(_)
             | Command::Clock(_)
             | Command::WidenMargin
+            | Command::Internal(_)
             | Command::Definition(_)
             | Command::Extended(_)
             | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,

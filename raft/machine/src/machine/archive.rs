@@ -166,11 +166,23 @@ pub trait ArchiveLookup: fmt::Debug {
         key: &CircuitKey,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable>;
 
-    /// Returns the latest finished outgoing payment with this hash.
+    /// Returns the latest finished outgoing payment with this hash that is not internal.
     ///
     /// # Errors
     /// Fails if the archive cannot be read. The default always fails, because "not found" would allow a second payment.
     fn payment(
+        &self,
+        _tip: &ArchiveTip,
+        _hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Err(ArchiveUnreadable::no_payments())
+    }
+
+    /// Returns the latest finished internal payment with this hash.
+    ///
+    /// # Errors
+    /// As for [`Self::payment`].
+    fn internal_payment(
         &self,
         _tip: &ArchiveTip,
         _hash: &PaymentHash,

@@ -22,6 +22,8 @@ pub(super) struct LoadedRecords {
     pub(super) htlcs: BTreeMap<CircuitKey, Htlc>,
     /// The latest finished payment with the hash that the entry names.
     pub(super) payment: Option<OutgoingPayment>,
+    /// The latest finished internal payment with that hash.
+    pub(super) internal_payment: Option<OutgoingPayment>,
     /// The sending application's latest finished or refused payment with that hash.
     pub(super) owned_payment: Option<OutgoingPayment>,
 }
@@ -79,10 +81,9 @@ pub(super) fn recall(
         | Command::CancelInvoice { hash, .. }
         | Command::DeleteInvoice { hash } => recall.invoice(hash)?,
         Command::Sending(command) => {
-            if let Some(new) = command.new_payment() {
-                recall.payment(new)?;
-            }
+            command.new_payment().map_or(Ok(()), |new| recall.payment(new, extended))?
         }
+        Command::Internal(command) => command.claimed().map_or(Ok(()), |(hash, _)| recall.invoice(hash))?,
         Command::Recovery(RecoveryCommand::AddReceipt { receipt, .. }) => {
             recall.invoice(&receipt.invoice.hash)?
         }
@@ -133,7 +134,10 @@ struct RecordLoader<'state> {
 }
 
 impl RecordLoader<'_> {
-    fn payment(&mut self, new: &NewPayment) -> Result<(), ArchiveUnreadable> {
+    fn payment(&mut self, new: &NewPayment, extended: &StateSinceLevel2) -> Result<(), ArchiveUnreadable> {
+        if extended.internal.was_enabled {
+            self.recalled.internal_payment = self.archive.internal_payment(self.tip, &new.hash)?;
+        }
         self.recalled.payment = self.archive.payment(self.tip, &new.hash)?;
         if let Some(owner) = new.owner() {
             self.recalled.owned_payment = self.archive.owned_payment(self.tip, owner, &new.hash)?;

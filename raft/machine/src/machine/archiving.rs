@@ -67,17 +67,7 @@ impl ArchiveHandler<'_> {
     pub(super) fn archive_finished(&mut self) {
         let finished: Vec<_> =
             self.records.index.finished.iter().take(INVOICES_PER_ENTRY_MAX).copied().collect();
-        for hash in finished {
-            let Some(invoice) = self.records.take_invoice(&hash) else { continue };
-            let keys = invoice.set.iter().flat_map(|set| &set.parts);
-            let htlcs = keys.filter_map(|key| self.records.take_htlc(key)).collect();
-            let count = self.extended.archived_counts.entry(invoice.state).or_default();
-            *count = count.saturating_add(1);
-            self.ownership.note_finished(&invoice);
-            let add_index = invoice.add_index;
-            self.archive_invoice(ArchivedInvoice { invoice, htlcs });
-            self.archive_parts(&hash, add_index);
-        }
+        finished.iter().for_each(|hash| self.archive_one(hash));
         while self.records.core.events.len() >= EVENTS_IN_MEMORY.saturating_add(EVENTS_PER_RECORD) {
             let events: Vec<_> = self.records.core.events.drain(..EVENTS_PER_RECORD).collect();
             let copies = self.ownership.archive_events(&events);
@@ -86,6 +76,19 @@ impl ArchiveHandler<'_> {
                 self.extended.archive.push_record(self.step, copy);
             }
         }
+    }
+
+    /// Moves a finished invoice to the archive, if it is in memory.
+    pub(super) fn archive_one(&mut self, hash: &PaymentHash) {
+        let Some(invoice) = self.records.take_invoice(hash) else { return };
+        let keys = invoice.set.iter().flat_map(|set| &set.parts);
+        let htlcs = keys.filter_map(|key| self.records.take_htlc(key)).collect();
+        let count = self.extended.archived_counts.entry(invoice.state).or_default();
+        *count = count.saturating_add(1);
+        self.ownership.note_finished(&invoice);
+        let add_index = invoice.add_index;
+        self.archive_invoice(ArchivedInvoice { invoice, htlcs });
+        self.archive_parts(hash, add_index);
     }
 
     pub(super) fn archive_invoice(&mut self, archived: ArchivedInvoice) {

@@ -11,6 +11,7 @@ use super::delivery_cursor::DeliveryCursor;
 use super::disk_space::DiskSpaceCommand;
 use super::extension::ExtendedCommand;
 use super::firewall::FirewallChange;
+use super::internal::InternalCommand;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
 use super::parts::CustomRecords;
 use super::recovery::RecoveryCommand;
@@ -338,6 +339,8 @@ pub enum Command {
     Definition(Box<DefinitionCommand>),
     /// Raises `margin_blocks` from its first default, once, if every invoice stays payable. Requires feature level 14.
     WidenMargin,
+    /// Changes an internal payment, or their setting. Requires feature level 14.
+    Internal(Box<InternalCommand>),
 }
 
 /// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB

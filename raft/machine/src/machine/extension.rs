@@ -10,6 +10,9 @@ mod tagged_fields;
 #[cfg(test)]
 mod tests;
 
+use super::internal::InternalPayments;
+use super::model::Invoice;
+use super::sending::PaymentsByHash;
 pub use tagged_fields::DecodeError;
 pub(super) use tagged_fields::{TaggedFields, decode, encode, tagged_struct};
 
@@ -29,7 +32,7 @@ use super::refusals::{Refusals, RefusedHtlc};
 use super::shares::Shares;
 use crate::types::{ApplicationId, CircuitKey, Msat, PaymentHash};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 tagged_struct! {
     /// The data of a command that its frozen variant has no field for.
@@ -45,6 +48,8 @@ tagged_struct! {
         50 => pub refusals: Vec<RefusedHtlc>,
         /// For the first commands of a term: the id that its leader chose.
         60 => pub term_id: Option<TermId>,
+        /// For an application's command about an existing invoice: that application. A hash can change its owner.
+        74 => pub caller: Option<ApplicationId>,
     }
 }
 
@@ -79,6 +84,9 @@ tagged_struct! {
         62 => pub(super) unexplained: BTreeSet<PaymentHash>,
         64 => pub(super) issuers: IssuerHistory,
         66 => pub(super) before_wide_margin: Option<BTreeSet<CircuitKey>>,
+        68 => pub(super) internal: InternalPayments,
+        70 => pub(super) internal_in_flight: PaymentsByHash,
+        72 => pub(super) displaced: VecDeque<Invoice>,
     }
 }
 
@@ -121,9 +129,17 @@ impl ExtendedCommand {
     /// Returns the highest feature level that the base command or a field of the extension needs.
     pub(super) fn level(&self) -> u16 {
         // Every field is named, so that a new one does not compile until it has a level.
-        let CommandExtension { offer_payments: _, sent_msat: _, settled_at_ms: _, refusals: _, term_id } =
-            &self.extension;
-        self.base.level().max(if term_id.is_some() { level::HEADS } else { level::EXTENSIONS })
+        let CommandExtension {
+            offer_payments: _,
+            sent_msat: _,
+            settled_at_ms: _,
+            refusals: _,
+            term_id,
+            caller,
+        } = &self.extension;
+        let levels =
+            [term_id.map(|_| level::HEADS), caller.map(|_| level::SQUATTERS), Some(level::EXTENSIONS)];
+        levels.into_iter().flatten().fold(self.base.level(), u16::max)
     }
 }
 

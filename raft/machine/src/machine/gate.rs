@@ -100,7 +100,7 @@ impl SetView<'_> {
     /// Returns the first settlement precondition that this HTLC does not meet.
     fn obstacle(&self, htlc: &Htlc, multi_part: bool) -> Option<ObstacleCause> {
         let Some(front) = self.core.front_nodes.get(&htlc.key.node) else {
-            return Some(ObstacleCause::LinkDown);
+            return (!htlc.key.node.is_internal()).then_some(ObstacleCause::LinkDown);
         };
         if planted(Mutant::DeadLinkSettles)
             && htlc.verdict.is_none()

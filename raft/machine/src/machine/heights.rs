@@ -57,6 +57,11 @@ impl<'a> HeightView<'a> {
     }
 
     pub(super) fn height_for(&self, node: &NodePubkey) -> Option<BlockHeight> {
+        if node.is_internal() {
+            return self.index.median.or_else(|| {
+                self.nodes.front_nodes().filter_map(|front| own_height(front, self.level)).max()
+            });
+        }
         let front = self.nodes.all.get(node)?;
         own_height(front, self.level).max(self.index.median)
     }
@@ -81,6 +86,9 @@ impl<'a> HeightView<'a> {
     pub(super) fn deadline_height(&self, node: &NodePubkey) -> Option<BlockHeight> {
         if self.level < level::HEIGHTS {
             return self.height_for(node);
+        }
+        if node.is_internal() {
+            return self.index.lowest;
         }
         if planted(Mutant::FailsByGuess) {
             return self.nodes.all.get(node).and_then(|front| self.possible_height(front));

@@ -13,6 +13,7 @@ impl State {
     pub fn check_invariants(&self) {
         assert!(self.recalled == LoadedRecords::default(), "archived records outlast their entry");
         self.check_indexes();
+        self.check_internal_payments();
         self.core.invoices.values().for_each(|invoice| self.check_invoice(invoice));
 
         let parts = self.core.invoices.keys().flat_map(|hash| self.sets_of(hash)).flat_map(|set| &set.parts);

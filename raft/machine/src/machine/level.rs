@@ -19,7 +19,7 @@
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
 //! | 13 | 0.9.0 | a reserve of disk space; refused HTLCs; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
-//! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination; front nodes that have left the configuration |
+//! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination; front nodes that have left the configuration; internal payments; a stateless invoice displaces a hold invoice with its hash |
 
 use super::applications::ApplicationCommand;
 use super::command::{COMMAND_FORMAT, Command};
@@ -147,6 +147,12 @@ pub const RESTORE_RECORDS: u16 = 14;
 /// The feature level from which the state records that a front node has left the configuration.
 pub const LEFT_NODES: u16 = 14;
 
+/// The feature level from which the cluster can pay its own invoices without a route: see [`super::internal`].
+pub const INTERNAL: u16 = 14;
+
+/// The feature level from which a hold invoice gives way to the stateless invoice with its hash: see `squatters`.
+pub const SQUATTERS: u16 = 14;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -214,6 +220,7 @@ impl Command {
             Self::Extended(command) => command.level(),
             Self::Definition(command) => command.level(),
             Self::WidenMargin => WIDE_MARGIN,
+            Self::Internal(_) => INTERNAL,
         }
     }
 

@@ -14,7 +14,7 @@ use super::extension::RecordExtension;
 use super::heights::HeightView;
 use super::index::TOMBSTONE_SLACK_MS;
 use super::level;
-use super::model::{Invoice, InvoiceState};
+use super::model::{Invoice, InvoiceKind, InvoiceState};
 use super::reply::{Reply, invalid};
 use super::sending::{Outcome, OutgoingPayment, PaymentEnd};
 use super::state::State;
@@ -97,6 +97,7 @@ impl ArchiveHandler<'_> {
             let disposal = match self.disposal(&record, keep_ms) {
                 _ if follows_moved && matches!(record, ArchiveRecord::Parts { .. }) => Disposal::Move,
                 _ if taken.len() >= FORGOTTEN_PER_TICK_MAX => break,
+                Disposal::Move if self.is_displaced(&record, archive)? => Disposal::Prune,
                 Disposal::Move if !progress.may_move(tip.first, tip.next, (now_ms, keep_ms)) => break,
                 Disposal::Wait => break,
                 disposal => disposal,
@@ -129,6 +130,21 @@ impl ArchiveHandler<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a later invoice has taken this one's hash. A move would hide that invoice, which could then be paid again.
+    fn is_displaced(
+        &self,
+        record: &ArchiveRecord,
+        archive: &dyn ArchiveLookup,
+    ) -> Result<bool, ArchiveUnreadable> {
+        let ArchiveRecord::Invoice(archived) = record else { return Ok(false) };
+        let invoice = &archived.invoice;
+        if self.extended.feature_level() < level::SQUATTERS || invoice.terms.kind != InvoiceKind::Hold {
+            return Ok(false);
+        }
+        let latest = archive.invoice(&self.extended.archive, &invoice.hash)?;
+        Ok(latest.is_some_and(|latest| latest.invoice.terms.kind == InvoiceKind::Stateless))
     }
 
     fn skips_records(&self) -> bool {

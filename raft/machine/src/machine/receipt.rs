@@ -26,6 +26,8 @@ pub enum JournalRecord {
     Calendar(RecordOrigin, Calendar),
     /// The cluster refuses all invoices of earlier generations, and may have canceled them. Needs feature level 14.
     Voided(RecordOrigin),
+    /// The cluster may have made internal payments, which have no receipts. Needs feature level 14.
+    PaysInternally(RecordOrigin),
 }
 
 impl JournalRecord {
@@ -60,7 +62,7 @@ impl JournalRecord {
         match self {
             Self::Receipt(receipt) => receipt.origin,
             Self::Cluster(cluster) => cluster.origin,
-            Self::Calendar(origin, _) | Self::Voided(origin) => *origin,
+            Self::Calendar(origin, _) | Self::Voided(origin) | Self::PaysInternally(origin) => *origin,
         }
     }
 }

@@ -182,6 +182,7 @@ impl State {
         let time_ms = self.core.time_ms;
         for hash in open {
             if self.recovery.is_left_to_fenced(*hash)
+                || self.extended.internal.is_reserved(hash)
                 || self.recovery.may_have_been_accepted(&self.core, hash)
             {
                 continue;

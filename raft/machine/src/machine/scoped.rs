@@ -154,7 +154,7 @@ impl<'a> ScopedState<'a> {
     /// Returns a payment that is in flight, if it is in the scope or has no owner.
     #[must_use]
     pub fn payment_in_flight(self, hash: &PaymentHash) -> Option<&'a OutgoingPayment> {
-        self.state.payment_in_flight(hash).filter(|payment| payment.is_trackable_in(self.scope))
+        self.state.payments_with_hash(hash).find(|payment| payment.is_trackable_in(self.scope))
     }
 
     /// Returns the payments that are in flight, ordered by hash.

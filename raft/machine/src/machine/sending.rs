@@ -46,11 +46,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
+pub(super) type PaymentsByHash = BTreeMap<PaymentHash, CopyOnWrite<OutgoingPayment>>;
+
 /// The snapshot section of outgoing payments.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sending {
     budgets: BTreeMap<u64, Budget>,
-    in_flight: BTreeMap<PaymentHash, CopyOnWrite<OutgoingPayment>>,
+    in_flight: PaymentsByHash,
     /// The sequence number of the latest start or end of a payment.
     last_sequence: u64,
     totals: SendingTotals,
@@ -58,6 +60,10 @@ pub(super) struct Sending {
     used_nodes: BTreeSet<NodePubkey>,
     /// The last entry of the backup whose restore was reconciled.
     reconciled: Option<LogPosition>,
+    /// The internal payments in flight. They are apart, because the payee may send the same hash over a route. Snapshots store
+    /// them in their extension.
+    #[serde(skip)]
+    pub(super) internal: PaymentsByHash,
 }
 
 impl Sending {
@@ -72,14 +78,20 @@ impl Sending {
         self.in_flight.get(hash).map(Deref::deref)
     }
 
-    fn payments_in_flight(&self) -> impl ExactSizeIterator<Item = &OutgoingPayment> {
-        self.in_flight.values().map(Deref::deref)
+    fn payments_in_flight(&self) -> impl Iterator<Item = &OutgoingPayment> {
+        self.in_flight.values().map(Deref::deref).chain(self.internal_payments())
+    }
+
+    pub(super) fn internal_payments(&self) -> impl Iterator<Item = &OutgoingPayment> {
+        self.internal.values().map(Deref::deref)
     }
 }
 
 /// Applies a [`SendingCommand`]. It cannot change invoices, HTLCs or front nodes.
 pub(super) struct SendingHandler<'a> {
     pub(super) level: u16,
+    /// Whether internal payments have ever been on. Otherwise `archived_internal` was not looked up.
+    pub(super) may_be_internal: bool,
     /// The [`State::payment_sequence`] before this command.
     pub(super) earlier_sequence: u64,
     /// The command's [`CommandExtension::sent_msat`].
@@ -89,6 +101,7 @@ pub(super) struct SendingHandler<'a> {
     pub(super) nodes: FrontNodeView<'a>,
     pub(super) restored: Option<&'a RestoreStatus>,
     pub(super) archived_payment: Option<&'a OutgoingPayment>,
+    pub(super) archived_internal: Option<&'a OutgoingPayment>,
     pub(super) owned_payment: Option<&'a OutgoingPayment>,
     pub(super) ownership: &'a mut Ownership,
     pub(super) sending: &'a mut Sending,
@@ -121,7 +134,18 @@ impl SendingHandler<'_> {
 }
 
 impl State {
-    /// Returns a payment that is in flight. Finished payments are in the archive.
+    /// Returns an internal payment that is in flight.
+    #[must_use]
+    pub fn internal_payment(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
+        self.sending.internal.get(hash).map(Deref::deref)
+    }
+
+    /// Returns the payments in flight with this hash: the one over a route, and the internal one.
+    pub fn payments_with_hash(&self, hash: &PaymentHash) -> impl Iterator<Item = &OutgoingPayment> + use<'_> {
+        self.payment_in_flight(hash).into_iter().chain(self.internal_payment(hash))
+    }
+
+    /// Returns a payment that is in flight over a route. Finished payments are in the archive.
     #[must_use]
     pub fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
         self.sending.payment_in_flight(hash)
@@ -147,9 +171,9 @@ impl State {
         Command::Sending(Box::new(end)).with_extension(extension)
     }
 
-    /// Returns the payments that are in flight, ordered by hash.
+    /// Returns the payments that are in flight, ordered by hash, with the internal ones last.
     pub fn payments_in_flight(&self) -> impl ExactSizeIterator<Item = &OutgoingPayment> {
-        self.sending.payments_in_flight()
+        Vec::from_iter(self.sending.payments_in_flight()).into_iter()
     }
 
     /// Returns the sequence number of the latest start or end of a payment, or the number to which a restore or an

@@ -190,8 +190,14 @@ impl State {
                 let pending = is_pending.then_some(Reply::Settle(SettleReply::GateClosed));
                 settle_without_effect(invoice?, *set_id, preimage.as_ref()).or(pending)
             }
-            // Readers do not see a deleted invoice.
-            Command::CancelInvoice { hash, .. } if invoice.is_none() && self.is_deleted(hash) => {
+            // The invoice that has the hash may give way: see `squatters`.
+            Command::CancelInvoice { scope: CancelScope::Unseen { terms, secret }, .. }
+                if self.feature_level() >= level::SQUATTERS
+                    && invoice.is_some_and(|one| one.gives_way_to(terms, secret)) =>
+            {
+                None
+            }
+            Command::CancelInvoice { hash, .. } if self.is_deleted(hash) => {
                 Some(Reply::Rejected(Rejection::UnknownInvoice(*hash)))
             }
             Command::CancelInvoice { hash, scope } => {

@@ -132,6 +132,9 @@ impl State {
             before_wide_margin: self.before_wide_margin.clone(),
             unexplained: self.recovery.unexplained.clone(),
             issuers: self.recovery.issuers.clone(),
+            internal: self.extended.internal.clone(),
+            internal_in_flight: self.sending.internal.clone(),
+            displaced: self.extended.displaced.clone(),
         }
     }
 
@@ -150,7 +153,12 @@ impl State {
             unexplained,
             issuers,
             before_wide_margin,
+            internal,
+            internal_in_flight,
+            displaced,
         } = extension;
+        (self.extended.internal, self.sending.internal, self.extended.displaced) =
+            (internal, internal_in_flight, displaced);
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
         self.refusals = refusals;
         self.recovery.lineage = lineage;

@@ -17,6 +17,7 @@ use super::disk_space::DiskSpace;
 use super::firewall::FirewallRules;
 use super::history::TermIds;
 use super::index::StateIndexes;
+use super::internal::InternalPayments;
 use super::ledger::Ledger;
 use super::level;
 use super::member_slots::MemberSlots;
@@ -171,6 +172,12 @@ pub(super) struct StateSinceLevel2 {
     /// Front nodes that were added, disabled or removed at run time.
     pub(super) front_nodes: BTreeMap<NodePubkey, FrontNodeExtra>,
     pub(super) retired_replicas: BTreeSet<ReplicaId>,
+    /// Snapshots store this and the following fields in their extension.
+    #[serde(skip)]
+    pub(super) internal: InternalPayments,
+    /// The latest hold invoices that lost their hash to another owner, newest first.
+    #[serde(skip)]
+    pub(super) displaced: VecDeque<Invoice>,
 }
 
 impl StateSinceLevel2 {
@@ -441,6 +448,13 @@ impl State {
     #[must_use]
     pub fn parts_of(&self, hash: &PaymentHash) -> &[Part] {
         self.parts.get(hash).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the parts of this very invoice, if it is in memory. A displaced one shares its hash with another.
+    #[must_use]
+    pub fn parts_of_invoice(&self, invoice: &Invoice) -> &[Part] {
+        let is_current = self.invoice(&invoice.hash).is_some_and(|current| current.secret == invoice.secret);
+        if is_current { self.parts_of(&invoice.hash) } else { &[] }
     }
 
     /// Returns the store that this replica id is bound to, if any.

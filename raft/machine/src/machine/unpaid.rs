@@ -246,6 +246,7 @@ impl ArchiveHandler<'_> {
             Command::OfferHtlcs { .. }
                 | Command::OfferHtlcsWithRecords { .. }
                 | Command::CancelInvoice { .. }
+                | Command::Internal(_)
         );
         for invoice in self.recalled.open() {
             if planted(Mutant::WakesTwice) && changes {

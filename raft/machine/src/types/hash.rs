@@ -120,6 +120,18 @@ hex_newtype!(
     NodePubkey,
     33
 );
+
+impl NodePubkey {
+    /// Stands for the front node of a payment that stays in the cluster. It is stored, and is no valid key.
+    pub const INTERNAL: Self = Self(*b"\0the cluster pays its own invoice");
+
+    /// Returns whether this is [`Self::INTERNAL`].
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        *self == Self::INTERNAL
+    }
+}
+
 hex_newtype!(
     /// The SHA-256 hash of an HTLC set's sorted circuit keys, which identifies one attempt to pay an invoice.
     SetId,

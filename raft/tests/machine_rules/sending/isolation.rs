@@ -4,7 +4,7 @@ use super::*;
 use crate::applications::{raise_to, shared_cluster};
 use mux_raft::machine::applications::ApplicationCommand;
 
-fn with_applications() -> MachineHarness {
+pub(super) fn with_applications() -> MachineHarness {
     let mut world = shared_cluster();
     world.sending(budget(SHOP, "shop"));
     (1..=2).for_each(|owner| {

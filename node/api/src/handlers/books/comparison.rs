@@ -133,7 +133,7 @@ impl Comparison {
         let last = batch.last().filter(|_| continues);
         self.next_index = last.map_or(0, |found| found.invoice.decision_index.saturating_sub(1));
         for found in &batch {
-            if self.concerns(&found.invoice) {
+            if self.concerns(&found.invoice) && !found.invoice.is_paid_internally() {
                 self.add_payment(found);
             }
         }

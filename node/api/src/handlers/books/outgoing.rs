@@ -117,7 +117,11 @@ impl OutgoingComparison {
                 end.sequence == *sequence && self.period.contains(&recovered_ms.unwrap_or(end.time_ms))
             };
             let has_ended = payment.end.as_ref().is_some_and(is_end);
-            let Some(paid) = payment.success().filter(|paid| has_ended && !paid.is_foreign) else { continue };
+            let Some(paid) =
+                payment.success().filter(|paid| has_ended && !paid.is_foreign && !payment.is_internal())
+            else {
+                continue;
+            };
             self.totals.payments += 1;
             self.totals.sent_msat = self.totals.sent_msat.saturating_add(payment.sent_msat().0);
             self.totals.routing_fee_msat = self.totals.routing_fee_msat.saturating_add(paid.fee_msat.0);

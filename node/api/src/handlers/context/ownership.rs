@@ -61,6 +61,13 @@ impl Context {
         // The cluster has just generated the hash of a stored invoice.
         let is_new = matches!(command, Command::AddInvoice(new) if new.terms.kind == InvoiceKind::Stored);
         let found = match command.invoice_hash().filter(|_| !is_new) {
+            // It may be a hold invoice that must give way.
+            Some(hash)
+                if matches!(command, Command::CancelInvoice { .. })
+                    && self.read_cluster(|state| state.is_deleted(&hash)) =>
+            {
+                self.look_up_cluster(move |cell| cell.find_invoice_even_if_deleted(&hash)).await?
+            }
             Some(hash) => self.find_any_invoice(hash).await?,
             None => None,
         };
@@ -91,8 +98,13 @@ impl Context {
         }
     }
 
-    /// An invoice never changes its owner, so only its absence needs a read barrier.
+    /// The state machine checks the owner again, so only the absence of an invoice needs a read barrier.
     async fn require_invoice(&self, hash: PaymentHash) -> Result<(), ApiError> {
+        if let Some(state) =
+            self.read_cluster(|state| Some(state.displaced_invoice(self.scope(), &hash)?.state))
+        {
+            return Err(Rejection::WrongState(state).into());
+        }
         if self.state_of(hash).await?.is_some() {
             return Ok(());
         }

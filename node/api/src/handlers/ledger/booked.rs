@@ -117,11 +117,13 @@ fn add_row(
     row: LedgerRow,
     page: &mut Page,
 ) -> Result<(), ArchiveUnreadable> {
+    let is_unrouted = row.node.is_some_and(|node| node.is_internal());
+    let find = if is_unrouted { StateCell::find_internal_payment } else { StateCell::find_payment };
     if row.kind != RowKind::Sent {
         let invoice =
             invoice_at(cell, &row.hash, row.time_ms)?.filter(|invoice| invoice.owner() == row.owner);
         page.add(row, invoice.map(|invoice| Details::of_invoice(&invoice, addresses)).unwrap_or_default());
-    } else if let Some(payment) = cell.find_payment(&row.hash)? {
+    } else if let Some(payment) = find(cell, &row.hash)? {
         page.add_sent(row, &payment);
     } else {
         page.add(row, Details::default());

@@ -114,9 +114,13 @@ pub(super) fn named_total(
         state.all_front_nodes().find(|front| Some(front.node) == node).map(|front| front.alias.clone())
     });
     LedgerTotal {
+        internal: node == Some(NodePubkey::INTERNAL),
         application: context.application_name(owner),
         front_node: alias.unwrap_or_default(),
-        front_node_key: node.map(|node| hex::encode(node.0)).unwrap_or_default(),
+        front_node_key: node
+            .filter(|node| !node.is_internal())
+            .map(|node| hex::encode(node.0))
+            .unwrap_or_default(),
         ..LedgerTotal::default()
     }
 }
@@ -141,8 +145,10 @@ fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal, calendar: &Calendar) -> 
         Some(RowKind::MissingParts) | None => "gap",
     };
     let (sums, offer) = (row.map(LedgerRow::sums).unwrap_or_default(), row.and_then(|row| row.offer));
-    let htlc =
-        row.and_then(|row| row.htlc).map(|(channel, index)| format!("{}/{index}", channel_id(channel)));
+    let htlc = row
+        .filter(|row| row.node != Some(NodePubkey::INTERNAL))
+        .and_then(|row| row.htlc)
+        .map(|(channel, index)| format!("{}/{index}", channel_id(channel)));
     let mark = |is_set: bool| Field::Identifier(if is_set { "yes" } else { "no" }.into());
     [
         Field::Text(&details.description),

@@ -69,7 +69,9 @@ fn read(
         for ((owner, node), sums) in ledger.totals(dates)?.0 {
             total.add(at, sums);
             owners.entry(owner).or_default().add(at, sums);
-            nodes.entry(node).or_default().add(at, sums);
+            if node != Some(NodePubkey::INTERNAL) {
+                nodes.entry(node).or_default().add(at, sums);
+            }
         }
     }
     let Caveats { mut gaps, mut notes } = Caveats::of(context, scope, period);

@@ -6,11 +6,10 @@
 
 use crate::handlers::context::Context;
 use futures::future::{BoxFuture, FutureExt as _};
-use futures::stream::{FuturesUnordered, StreamExt as _};
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::{LogIndex, PaymentHash};
 use muxd_common::task;
-use muxd_replica::link::{FenceView, FrontNodeView, JournalView, Links};
+use muxd_replica::link::{FenceView, FrontNodeView, JournalView, Links, is_copied};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,7 +58,8 @@ pub(super) fn settlement(invoice: &Invoice) -> Option<(u64, PaymentHash)> {
 /// Returns whether the invoice must not be shown as SETTLED yet, because no journal has confirmed its decision.
 pub(super) fn is_withheld(context: &Context, invoice: &Invoice) -> bool {
     settlement(invoice).is_some_and(|(index, hash)| {
-        !context.copy_checks.is_released(index)
+        // An internal payment becomes final as soon as a durable journal has it.
+        (invoice.is_paid_internally() || !context.copy_checks.is_released(index))
             && context.running_links.get().is_some()
             && context.read_cluster(|state| state.invoice(&hash).and_then(settlement)).is_some()
     })
@@ -109,18 +109,8 @@ async fn until_copied(links: &Links, entry: LogIndex) {
         if views.iter().all(|view| matches!(view.journal, JournalView::Absent)) {
             return;
         }
-        let mut calls = FuturesUnordered::new();
-        for view in views {
-            let has_copy = matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
-            if let Some(client) = view.client.filter(|_| has_copy) {
-                // A dropped call would reset its stream, and many resets close the connection that carries the HTLCs.
-                calls.push(task::spawn(async move { client.await_log(entry).await.unwrap_or(false) }));
-            }
-        }
-        while let Some(is_stored) = calls.next().await {
-            if matches!(is_stored, Ok(true)) {
-                return;
-            }
+        if is_copied(views.into_iter(), entry).await {
+            return;
         }
         sleep(RETRY_PAUSE).await;
     }

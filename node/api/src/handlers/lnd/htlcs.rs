@@ -124,7 +124,11 @@ fn htlc_state(htlc: &Htlc) -> InvoiceHtlcState {
 fn custom_channel_data(context: &Context, found: &FoundInvoice, part: &Part) -> Bytes {
     let node = part.key.node;
     let alias = context.read_cluster(|state| state.front_node(&node).map(|front| front.alias.clone()));
-    let mut data = json!({ "front_node": node.to_string(), "front_node_alias": alias.unwrap_or_default() });
+    let mut data = if node.is_internal() {
+        json!({ "internal": true })
+    } else {
+        json!({ "front_node": node.to_string(), "front_node_alias": alias.unwrap_or_default() })
+    };
     data["incoming_expiry"] = part.incoming_expiry.into();
     if let (Some(height), Some(at_ms)) = (found.settle_deadline_height, found.settle_deadline_ms) {
         data["settle_deadline_height"] = height.into();

@@ -5,12 +5,13 @@
 //!
 //! * `send`: starts payments. `order`: validates requests. `legacy`: the calls of LND 0.20 and earlier.
 //! * `unpayable`: the requests that the cluster fails without sending them. `track`: follows payments. `list`: lists them.
-//! * `estimate`: estimates fees. `routes`: presents an estimate as a route.
+//! * `estimate`: estimates fees. `routes`: presents an estimate as a route. `own`: recognises the cluster's own invoices.
 
 pub(super) mod estimate;
 pub(super) mod legacy;
 pub(super) mod list;
 mod order;
+mod own;
 pub(super) mod routes;
 pub(super) mod send;
 pub(super) mod track;

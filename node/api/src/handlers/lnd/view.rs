@@ -57,7 +57,7 @@ pub(super) async fn with_parts(
     all: Vec<FoundInvoice>,
 ) -> Result<Vec<InvoiceWithParts>, ApiError> {
     let in_memory = |found: FoundInvoice| InvoiceWithParts {
-        parts: context.read_cluster(|state| state.parts_of(&found.invoice.hash).to_vec()),
+        parts: context.read_cluster(|state| state.parts_of_invoice(&found.invoice).to_vec()),
         found,
         is_withheld: false,
     };

@@ -1,9 +1,10 @@
-//! `FetchInvoice`: gets an invoice for another node's offer.
+//! `FetchInvoice`: gets an invoice for an offer.
 
 use crate::handlers::context::{Context, FETCHES_MAX, deadline, record_payment_hash};
 use crate::handlers::error::ApiError;
 use crate::handlers::view::bytes;
 use mux_proto::mux::v1::{FetchInvoiceRequest, FetchInvoiceResponse};
+use mux_raft::machine::State;
 use mux_raft::types::Msat;
 use muxd_lightning::wrapper::wrap;
 use muxd_offers::fetch::Fetch;
@@ -22,7 +23,8 @@ const FETCHES_GUARANTEED: usize = 2;
 
 const NO_BUDGET: &str = "this macaroon has no budget for outgoing payments, so it may not fetch invoices: see \
                          `muxcli budget add`, or `muxcli app set` for an application";
-const OWN_OFFER: &str = "this is one of the cluster's own offers: pay it from another wallet";
+const OWN_OFFER: &str = "this is one of the cluster's own offers: pay it from another wallet, or turn the setting \
+                         internal_payments on with `muxcli settings --internal-payments true`";
 
 pub(super) async fn fetch(
     context: &Context,
@@ -50,7 +52,12 @@ pub(super) async fn fetch(
     let fetch = prepare(context, &offer, request.get_ref())?;
     let messenger =
         context.offers.get().ok_or_else(|| api_error(FetchFailure::NoFrontNode(String::new())))?;
-    let (invoice, blinded) = messenger.fetch(fetch, deadline).await.map_err(api_error)?;
+    let fetched = if is_own(context, &offer) {
+        Box::pin(messenger.fetch_own(&fetch)).await
+    } else {
+        messenger.fetch(fetch, deadline).await
+    };
+    let (invoice, blinded) = fetched.map_err(api_error)?;
     record_payment_hash(&invoice.hash);
     let wrapper = wrap(&blinded, context.config.network, &invoice.description, &mut rand::rng());
     let note = &request.get_ref().payer_note;
@@ -76,8 +83,12 @@ fn fetch_deadline(request: &Request<FetchInvoiceRequest>) -> Result<Instant, Api
     Ok(if metadata.contains_key("grpc-timeout") { own.min(deadline(metadata)) } else { own })
 }
 
+fn is_own(context: &Context, offer: &ParsedOffer) -> bool {
+    offer.issuer_id() == Some(*context.keys.node_public())
+}
+
 fn prepare(context: &Context, offer: &ParsedOffer, request: &FetchInvoiceRequest) -> Result<Fetch, ApiError> {
-    if offer.issuer_id() == Some(*context.keys.node_public()) {
+    if is_own(context, offer) && !context.read_cluster(State::pays_internally) {
         return Err(ApiError::Precondition(OWN_OFFER.into()));
     }
     let given = |value: u64| (value > 0).then_some(value);

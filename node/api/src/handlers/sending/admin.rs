@@ -114,6 +114,11 @@ pub(super) async fn resolve(
     if let Some(sent_msat) = sent_msat {
         check_sent_amount(context, sent_msat, payment.amount_msat)?;
     }
+    if payment.is_internal() && payment.end.is_none() {
+        let why =
+            "an internal payment ends by itself, once its invoice is decided and a proxy's journal works";
+        return Err(ApiError::Precondition(why.into()));
+    }
     if let Some(attempt) = payment.open_attempt() {
         if is_failure && !context.sender.doubts().contains_key(&payment.hash) {
             return Err(ApiError::Precondition(

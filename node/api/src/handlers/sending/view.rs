@@ -87,7 +87,7 @@ pub(super) fn payment(
     doubts: &BTreeMap<PaymentHash, String>,
 ) -> v1::OutgoingPayment {
     let attempts = payment.attempts.iter().map(|attempt| v1::PaymentAttempt {
-        front_node: bytes(&attempt.request.node.0),
+        front_node: crate::handlers::view::node_key(&attempt.request.node),
         front_node_alias: context.sender.alias(&attempt.request.node),
         failure: attempt.failure.as_ref().map(|failure| failure.detail.clone()).unwrap_or_default(),
     });
@@ -119,5 +119,6 @@ pub(super) fn payment(
         attempts: attempts.collect(),
         destination: payee(payment).map(|payee| bytes(&payee.0)).unwrap_or_default(),
         remedy: remedy(payment).unwrap_or_default(),
+        internal: payment.is_internal(),
     }
 }

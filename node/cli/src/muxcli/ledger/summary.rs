@@ -58,6 +58,9 @@ impl Summary {
         for more in &page.totals {
             self.total.add(more);
             self.applications.entry(more.application.clone()).or_default().add(more);
+            if more.internal {
+                continue;
+            }
             let (alias, sum) = self.front_nodes.entry(more.front_node_key.clone()).or_default();
             alias.clone_from(&more.front_node);
             sum.add(more);

@@ -108,6 +108,7 @@ pub(in crate::muxcli) fn payment_json(payment: &OutgoingPayment) -> Value {
         "remedy": payment.remedy,
         "destination": hex::encode(&payment.destination),
         "doubt": payment.doubt,
+        "internal": payment.internal,
         "attempts": payment.attempts.iter().map(attempt).collect::<Vec<_>>(),
     })
 }

@@ -7,7 +7,7 @@ use super::{JournalError, ReceiptSource};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use mux_proto::mux::proxy::v1::{AppendLogRequest, JournalGap, JournalStatus, journal_gap::Kind};
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
-use mux_raft::backup::{ABANDONED_BRANCH, OVERLAP_MS};
+use mux_raft::backup::{ABANDONED_BRANCH, MAY_LACK_INTERNAL, OVERLAP_MS};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::history::Head;
 use mux_raft::machine::model::{Invoice, InvoiceState};
@@ -234,7 +234,14 @@ impl<'a> LateReader<'a> {
                 }
                 return None;
             }
-            JournalRecord::Cluster(_) | JournalRecord::Calendar(..) | JournalRecord::Voided(_) => {
+            JournalRecord::PaysInternally(origin) if is_later && origin.generation != self.generation => {
+                self.causes.insert(MAY_LACK_INTERNAL);
+                return None;
+            }
+            JournalRecord::Cluster(_)
+            | JournalRecord::Calendar(..)
+            | JournalRecord::Voided(_)
+            | JournalRecord::PaysInternally(_) => {
                 return None;
             }
         };

@@ -4,11 +4,14 @@
 use super::cursor::Cursor;
 use super::fence::FenceView;
 use super::{JournalError, ReceiptSource};
+use crate::link::FrontNodeView;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
-use mux_proto::mux::proxy::v1::{AppendLogRequest, CloseGaps, JournalStatus};
+use mux_proto::mux::proxy::v1::{AppendLogRequest, CloseGaps, JournalGap, JournalStatus};
 use mux_raft::backup::LogChunk;
 use mux_raft::machine::State;
 use mux_raft::types::{LogIndex, LogTimeMs};
+use muxd_common::task;
 use muxd_front_node::LndClient;
 use muxd_lightning::keys::JournalKey;
 use parking_lot::RwLock;
@@ -53,6 +56,17 @@ pub fn log_position(status: &JournalStatus, key: &JournalKey) -> Option<(u64, Lo
     Cursor::decode(&status.cursor, key).map(|cursor| (cursor.generation, cursor.after))
 }
 
+/// Asks each of these nodes' proxies once, and returns whether one's copy has this entry.
+#[doc(hidden)]
+pub async fn is_copied(views: impl Iterator<Item = FrontNodeView>, entry: LogIndex) -> bool {
+    let has_copy =
+        |view: &FrontNodeView| matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
+    // A dropped call would reset its stream, and many resets close the connection that carries the HTLCs.
+    let ask = |client: LndClient| task::spawn(async move { client.await_log(entry).await.unwrap_or(false) });
+    let calls: FuturesUnordered<_> = views.filter(has_copy).filter_map(|view| view.client).map(ask).collect();
+    calls.any(|is_stored| std::future::ready(matches!(is_stored, Ok(true)))).await
+}
+
 /// Clears `needs_backup` of a copy that only began after the last backup, as that of a new front node does, while
 /// another copy of the same log has the entries in between. A restore merges the copies, but each proxy knows only its own.
 pub(in crate::link) fn excuse_late_copies(copies: Vec<&mut JournalStatus>) {
@@ -66,13 +80,18 @@ pub(in crate::link) fn excuse_late_copies(copies: Vec<&mut JournalStatus>) {
     }
 }
 
+/// Returns the places after the last backup at which a replay of this copy would end.
+pub(crate) fn holes(copy: &JournalStatus) -> impl Iterator<Item = &JournalGap> {
+    copy.gaps.iter().filter(|gap| {
+        matches!(gap.kind(), Kind::Pruned | Kind::Damaged | Kind::Skipped)
+            && gap.covered_after_ms > copy.backup_time_ms
+    })
+}
+
 /// Returns the log time of a copy's first entry, if the copy's only hole since the last backup precedes that entry.
 fn late_start_ms(copy: &JournalStatus) -> Option<LogTimeMs> {
     let first_write_ms = copy.gaps.iter().find(|gap| gap.kind() == Kind::NotStarted)?.covered_after_ms;
-    let mut holes = copy.gaps.iter().filter(|gap| {
-        matches!(gap.kind(), Kind::Pruned | Kind::Damaged | Kind::Skipped)
-            && gap.covered_after_ms > copy.backup_time_ms
-    });
+    let mut holes = holes(copy);
     let hole = holes.next()?;
     let is_at_start = first_write_ms == 0 || hole.covered_after_ms <= first_write_ms;
     (hole.kind() == Kind::Skipped && is_at_start && holes.next().is_none()).then_some(hole.covered_after_ms)

@@ -70,6 +70,7 @@ pub(in crate::link) async fn keep_journal(
                     cluster: None,
                     offset_ms: 0,
                     has_noted_voiding: false,
+                    has_noted_internal: false,
                 };
                 writer.run().await
             };
@@ -108,6 +109,7 @@ struct Writer<'a> {
     /// The error of log time in the calendar that was last written. Each correction increases it.
     offset_ms: u64,
     has_noted_voiding: bool,
+    has_noted_internal: bool,
 }
 
 impl Writer<'_> {
@@ -215,7 +217,12 @@ impl Writer<'_> {
             (is_due && !self.has_noted_voiding).then(|| JournalRecord::Voided(state.origin()))
         });
         self.has_noted_voiding |= voided.is_some();
-        batch.records.extend(voided.and_then(|record| source.seal_record(&record)));
+        let internal = source.consensus.state().read(|state| {
+            (state.may_have_paid_internally() && !self.has_noted_internal)
+                .then(|| JournalRecord::PaysInternally(state.origin()))
+        });
+        self.has_noted_internal |= internal.is_some();
+        batch.records.extend(voided.iter().chain(&internal).filter_map(|record| source.seal_record(record)));
         Ok(batch)
     }
 
@@ -307,7 +314,10 @@ fn needs_receipt(event: &Event, state: &State) -> bool {
 /// Returns whether this version of an invoice belongs in a node's journal.
 fn belongs(invoice: &Invoice, node: &NodePubkey) -> bool {
     let has_part = || invoice.set.iter().flat_map(|set| &set.parts).any(|key| key.node == *node);
-    is_hold(invoice) || invoice.state == InvoiceState::Canceled || (invoice.state.is_decided() && has_part())
+    // Only the Raft log has the payer's side of an internal payment, so a restore must repeat both sides from there.
+    (is_hold(invoice) && !invoice.is_paid_internally())
+        || invoice.state == InvoiceState::Canceled
+        || (invoice.state.is_decided() && has_part())
 }
 
 /// Returns whether the preimage is up to the application. One that was given at creation is stored encrypted.

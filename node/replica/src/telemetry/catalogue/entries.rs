@@ -311,6 +311,16 @@ pub const CATALOGUE: &[Metric] = &[
     ),
     counter("mux_outgoing_sent_msat_total", &[], "Amounts that the cluster has paid, without routing fees"),
     counter("mux_outgoing_fees_msat_total", &[], "Routing fees that the cluster has paid"),
+    counter(
+        "mux_internal_payments_total",
+        &[],
+        "Payments of the cluster's own invoices that succeeded without a route",
+    ),
+    counter(
+        "mux_internal_paid_msat_total",
+        &[],
+        "Amounts of those payments, which also count as sent and as received",
+    ),
     gauge("mux_outgoing_payments_in_flight", &[], "Outgoing payments that have not ended"),
     of(
         SECONDS,

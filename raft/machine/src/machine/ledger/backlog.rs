@@ -65,7 +65,7 @@ impl State {
                 events.pop_front();
             } else if let Some((sequence, _, listed)) = payments.pop_front() {
                 // An archive that is ahead of the state lists the copy that retention has left without its order.
-                let paid = if listed.has_failed() {
+                let paid = if listed.has_failed() || listed.is_internal() {
                     None
                 } else {
                     archive.payment(self.archive_tip(), &listed.hash)?

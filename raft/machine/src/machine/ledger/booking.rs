@@ -16,6 +16,8 @@ use crate::types::{ApplicationId, CircuitKey, PaymentHash};
 pub(super) enum Booking {
     /// The rows of an incoming or outgoing payment. One that failed has none.
     Payment(PaymentHash, Vec<LedgerRow>),
+    /// The rows of one side of a payment without a route, which have their mark.
+    Marked(Vec<LedgerRow>),
     Unexpected(CircuitKey, LedgerRow),
 }
 
@@ -55,6 +57,7 @@ impl State {
         for booking in bookings {
             match booking {
                 Booking::Payment(hash, rows) => self.book_payment(step, hash, rows),
+                Booking::Marked(rows) => rows.into_iter().for_each(|row| self.book_row(step, row)),
                 Booking::Unexpected(key, row) => {
                     self.ledger.unexpected.entry(key).or_insert(row);
                 }
@@ -71,10 +74,13 @@ impl State {
             self.ledger.paid_by_others.insert(hash);
         }
         for row in rows {
-            let row = LedgerRow { is_internal: row.is_internal || is_second_side, ..row };
-            if let Some(page) = self.ledger.add(row) {
-                self.extended.archive.push_record(step, ArchiveRecord::Ledger(Box::new(page)));
-            }
+            self.book_row(step, LedgerRow { is_internal: row.is_internal || is_second_side, ..row });
+        }
+    }
+
+    fn book_row(&mut self, step: &mut ApplyEffects, row: LedgerRow) {
+        if let Some(page) = self.ledger.add(row) {
+            self.extended.archive.push_record(step, ArchiveRecord::Ledger(Box::new(page)));
         }
     }
 
@@ -106,6 +112,9 @@ impl State {
         // The event is later than the payment if a restore has emitted it again, or had to ask the front nodes.
         let ended_ms = self.ledger.unreported.get(&event.hash).copied().unwrap_or(invoice.finalized_at_ms);
         let time_ms = if is_old { event.time_ms } else { event.time_ms.min(ended_ms) };
+        if invoice.is_paid_internally() {
+            return Ok(Some(Booking::Marked(LedgerRow::of_invoice(&invoice, &htlcs, time_ms))));
+        }
         let is_internal = match self.payment_in_flight(&event.hash) {
             Some(payment) => is_internal(&invoice, payment),
             None => archive
@@ -121,6 +130,9 @@ impl State {
         payment: &OutgoingPayment,
         archive: &dyn ArchiveLookup,
     ) -> Result<Booking, ArchiveUnreadable> {
+        if payment.is_internal() {
+            return Ok(Booking::Marked(Vec::from_iter(LedgerRow::of_payment(payment))));
+        }
         let Some(mut row) = LedgerRow::of_payment(payment) else {
             return Ok(Booking::Payment(payment.hash, Vec::new()));
         };

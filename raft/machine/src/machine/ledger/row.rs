@@ -32,7 +32,7 @@ pub struct LedgerRow {
     pub hash: PaymentHash,
     /// The application that received or sent the payment.
     pub owner: Option<ApplicationId>,
-    /// The front node, unless the invoice was pruned before feature level 13.
+    /// The front node or [`NodePubkey::INTERNAL`], unless the invoice was pruned before feature level 13.
     pub node: Option<NodePubkey>,
     /// An incoming part's channel id, and its index in that channel.
     pub htlc: Option<(u64, u64)>,
@@ -90,6 +90,7 @@ impl LedgerRow {
             htlc: Some((key.chan_id, key.htlc_id)),
             amount_msat,
             is_on_chain: htlc.on_chain,
+            is_internal: key.node.is_internal(),
             ..Self::new(RowKind::Lost, time_ms, htlc.hash, owner)
         };
         if !matches!(htlc.final_state, FinalState::Settled | FinalState::OperatorSettled) {
@@ -108,6 +109,7 @@ impl LedgerRow {
             node: payment.attempts.last().map(|attempt| attempt.request.node),
             amount_msat: payment.sent_msat(),
             fee_msat: success.fee_msat,
+            is_internal: payment.is_internal(),
             ..Self::new(RowKind::Sent, payment.end.as_ref()?.time_ms, payment.hash, payment.owner())
         })
     }
@@ -132,12 +134,13 @@ impl LedgerRow {
     }
 }
 
-/// Returns whether an outgoing payment pays the cluster's invoice with the same hash. A hold invoice can share its hash
+/// Returns whether a routed payment pays the cluster's invoice with the same hash. A hold invoice can share its hash
 /// with another node's invoice, as in a swap, so its payment request must match too.
 pub(super) fn is_internal(invoice: &Invoice, payment: &OutgoingPayment) -> bool {
     let request = &payment.order.payment_request;
     let is_same_request = !request.is_empty() && request.eq_ignore_ascii_case(invoice.bolt11());
     invoice.state.is_decided()
+        && !invoice.is_paid_internally()
         && (payment.end.is_none() || LedgerRow::of_payment(payment).is_some())
         && (invoice.terms.kind != InvoiceKind::Hold || is_same_request)
 }

@@ -5,15 +5,19 @@
 
 use super::ReceivingHandler;
 use super::junk_parts::{JoinPlan, Misfit};
+use super::sets::SetFailure;
 use crate::machine::channels::is_channel_verified;
 use crate::machine::command::ProposedHtlc;
+use crate::machine::internal::refused;
 use crate::machine::level;
 use crate::machine::model::{
     ACCEPT_SLACK_BLOCKS, DetailsCause, FailReason, FinalState, FrontNode, Htlc, Invoice, InvoiceKind,
     InvoiceState, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS, TemporaryCause, Verdict,
 };
+use crate::machine::parts::CustomRecords;
 use crate::machine::recovery::Admission;
 use crate::machine::reply::{HtlcReply, Rejection, Reply};
+use crate::machine::sending::{Failure, FailureReason};
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, SessionId};
 
@@ -99,19 +103,7 @@ impl ReceivingHandler<'_> {
     }
 
     fn receive_new(&mut self, key: CircuitKey, session: SessionId, proposed: &ProposedHtlc) {
-        let mut htlc = Htlc {
-            key,
-            hash: proposed.hash,
-            session,
-            outgoing_amount_msat: proposed.outgoing_amount_msat,
-            incoming_amount_msat: proposed.incoming_amount_msat,
-            incoming_expiry: proposed.incoming_expiry,
-            gone: false,
-            on_chain: is_on_chain(proposed),
-            verdict: None,
-            final_state: FinalState::Open,
-            decided_at_index: 0,
-        };
+        let mut htlc = new_htlc(key, session, proposed);
         let checked = if self.refusals.names(&key) {
             Err(JoinRefusal::GivenUp)
         } else if self.join_proved_set(htlc.clone(), proposed) {
@@ -208,6 +200,50 @@ impl ReceivingHandler<'_> {
         }
     }
 
+    /// Checks the HTLC of an internal payment, and fails the invoice's incomplete sets, as a complete set does.
+    pub(in crate::machine) fn clear_for_internal(
+        &mut self,
+        key: CircuitKey,
+        proposed: &ProposedHtlc,
+    ) -> Result<(), Failure> {
+        let (hash, admission) = (proposed.hash, self.admission(&key, proposed));
+        if admission == Admission::Wait || self.is_protected(&hash) || self.awaits_hold_parts(&hash) {
+            let detail =
+                "the restored cluster does not know yet whether the invoice is paid: try again later".into();
+            return Err(Failure { reason: FailureReason::NoRoute, detail });
+        }
+        if admission != Admission::Regular {
+            return Err(refused());
+        }
+        if self.known_invoice(&hash).is_none() {
+            self.create_stateless(proposed).map_err(|_| refused())?;
+        }
+        let invoice = self.known_invoice(&hash).ok_or_else(refused)?;
+        let checked = check_secret(invoice, proposed).and_then(|()| self.check_state(invoice));
+        checked.and_then(|()| check_total(invoice, proposed)).map_err(|_| refused())?;
+        self.fail_competing_sets(hash, SetFailure::MppTimeout);
+        self.fail_set(hash, SetFailure::MppTimeout);
+        Ok(())
+    }
+
+    /// Adds the HTLC of an internal payment to its reserved invoice, which accepts it.
+    pub(in crate::machine) fn join_internal(
+        &mut self,
+        key: CircuitKey,
+        proposed: &ProposedHtlc,
+        records: CustomRecords,
+        settles: bool,
+    ) {
+        self.join_set(new_htlc(key, 0, proposed), proposed.total_msat);
+        if let Some(part) = self.parts.get_mut(&proposed.hash).and_then(|parts| parts.last_mut()) {
+            part.custom_records = records;
+        }
+        if settles {
+            self.decide(proposed.hash);
+        }
+        self.decide_pending(Some(key.node));
+    }
+
     fn check_expiry(&self, key: &CircuitKey, proposed: &ProposedHtlc) -> Result<(), JoinRefusal> {
         let height = self.current_height(key)?;
         let is_early = has_enough_blocks(proposed, height, self.core.settings.margin_blocks);
@@ -265,7 +301,10 @@ impl ReceivingHandler<'_> {
     }
 
     fn check_state(&self, invoice: &Invoice) -> Result<(), JoinRefusal> {
+        let is_reserved =
+            self.extended.internal.is_reserved(&invoice.hash) && !planted(Mutant::InternalSharesInvoice);
         match invoice.state {
+            InvoiceState::Open if is_reserved => Err(JoinRefusal::Details(DetailsCause::AlreadyPaid)),
             InvoiceState::Open if self.core.time_ms < invoice.terms.expires_at_ms => Ok(()),
             InvoiceState::Open | InvoiceState::Expired => Err(JoinRefusal::Details(DetailsCause::Expired)),
             InvoiceState::Canceled => Err(JoinRefusal::Details(DetailsCause::Canceled)),
@@ -296,6 +335,22 @@ impl ReceivingHandler<'_> {
             return Err(too_much());
         }
         Ok(())
+    }
+}
+
+fn new_htlc(key: CircuitKey, session: SessionId, proposed: &ProposedHtlc) -> Htlc {
+    Htlc {
+        key,
+        hash: proposed.hash,
+        session,
+        outgoing_amount_msat: proposed.outgoing_amount_msat,
+        incoming_amount_msat: proposed.incoming_amount_msat,
+        incoming_expiry: proposed.incoming_expiry,
+        gone: false,
+        on_chain: is_on_chain(proposed),
+        verdict: None,
+        final_state: FinalState::Open,
+        decided_at_index: 0,
     }
 }
 

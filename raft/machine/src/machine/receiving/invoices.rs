@@ -102,6 +102,20 @@ impl ReceivingHandler<'_> {
         Reply::Done
     }
 
+    /// Returns whether the invoice with this hash gives way to a stateless one with these terms: see `squatters`.
+    pub(in crate::machine) fn may_displace(
+        &self,
+        hash: &PaymentHash,
+        terms: &InvoiceTerms,
+        secret: &PaymentSecret,
+    ) -> bool {
+        self.known_invoice(hash).is_some_and(|invoice| invoice.gives_way_to(terms, secret))
+            && self.core.time_ms < terms.expires_at_ms
+            // These invoices are as good as accepted.
+            && !(self.extended.internal.is_reserved(hash) || self.is_protected(hash) || self.awaits_hold_parts(hash))
+            && !self.awaits_fenced_settle(*hash)
+    }
+
     fn cancel_undecided(&mut self, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
         if self.core.invoice(&hash).is_some_and(|invoice| invoice.set.is_some()) {
@@ -152,6 +166,12 @@ pub(in crate::machine) fn cancel_without_effect(
         }
         (_, None) => Some(Rejection::UnknownInvoice(hash)),
         // Another client can use the hash of a stateless invoice for a hold invoice.
+        (CancelScope::Unseen { .. }, Some(invoice))
+            if sets.extended.feature_level() >= level::SQUATTERS
+                && invoice.terms.kind == InvoiceKind::Hold =>
+        {
+            Some(Rejection::UnknownInvoice(hash))
+        }
         (CancelScope::Unseen { terms, secret }, Some(invoice))
             if sets.extended.feature_level() >= level::APPLICATIONS
                 && !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
@@ -162,6 +182,9 @@ pub(in crate::machine) fn cancel_without_effect(
         (CancelScope::Invoice | CancelScope::Unseen { .. }, Some(invoice)) => match invoice.state {
             InvoiceState::Canceled => return Some(Reply::Done),
             InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => None,
+            InvoiceState::Open if sets.extended.internal.is_promised(&hash) => {
+                Some(Rejection::WrongState(InvoiceState::Settling))
+            }
             InvoiceState::Open | InvoiceState::Accepted => None,
             state @ (InvoiceState::Settling
             | InvoiceState::Settled

@@ -28,7 +28,7 @@ impl ReceivingHandler<'_> {
         if planted(Mutant::WaitsPastDeadline) {
             return;
         }
-        let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();
+        let nodes: Vec<_> = self.core.front_nodes.keys().copied().chain([NodePubkey::INTERNAL]).collect();
         for node in nodes {
             let Some(height) = self.heights().deadline_height(&node) else { continue };
             let range = (node, 0, lowest_key(node))..=(node, height, highest_key(node));
@@ -85,7 +85,12 @@ impl ReceivingHandler<'_> {
 
     fn run_expiries(&mut self) {
         for hash in due(&self.index.expiries, self.core.time_ms) {
-            if self.is_protected(&hash) || self.awaits_hold_parts(&hash) || self.awaits_fenced_settle(hash) {
+            let is_reserved = self.extended.internal.is_reserved(&hash);
+            if is_reserved
+                || self.is_protected(&hash)
+                || self.awaits_hold_parts(&hash)
+                || self.awaits_fenced_settle(hash)
+            {
                 continue;
             }
             self.fail_set(hash, SetFailure::Details(DetailsCause::Expired));

@@ -3,6 +3,7 @@
 
 use super::{Recovery, RestoreGap};
 use crate::machine::apply::ApplyEffects;
+use crate::machine::level;
 use crate::machine::model::{EventKind, HtlcSet, Invoice, InvoiceState};
 use crate::machine::receipt::Receipt;
 use crate::machine::reply::{Reply, invalid};
@@ -79,7 +80,10 @@ impl State {
             (InvoiceState::Canceled, _) => EventKind::Canceled,
             _ => return invalid("the receipt has neither a payment nor a cancellation"),
         };
-        let former = self.core.invoice(&hash).or_else(|| self.recalled.invoices.get(&hash)).cloned();
+        let is_hidden =
+            |one: &Invoice| self.feature_level() >= level::SQUATTERS && one.is_hidden_by(&receipt.invoice);
+        let archived = self.recalled.invoices.get(&hash).filter(|one| !is_hidden(one));
+        let former = self.core.invoice(&hash).or(archived).cloned();
         if let Some(former) = &former {
             let may_replace = match former.state {
                 InvoiceState::Open => state.is_decided() || former.set.is_none(),

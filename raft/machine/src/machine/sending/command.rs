@@ -148,8 +148,9 @@ impl SendingCommand {
     }
 
     /// Returns the feature level that introduced the command.
-    pub(in crate::machine) const fn level(&self) -> u16 {
+    pub(in crate::machine) fn level(&self) -> u16 {
         match self {
+            Self::Start { attempt: Ok(request), .. } if request.node.is_internal() => level::INTERNAL,
             Self::AdoptForeign { .. } | Self::SetExclusive { .. } => level::EXCLUSIVE_NODES,
             Self::NoteDeclined { .. } => level::SHARES,
             _ => level::SENDING,

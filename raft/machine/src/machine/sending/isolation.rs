@@ -18,23 +18,21 @@ pub(super) enum StartVerdict {
 }
 
 impl SendingHandler<'_> {
-    /// Judges an application's `Start`. `latest` is the cluster's latest payment with the hash.
+    /// Judges an application's `Start`. `live` prevents a new payment, and `last_index` is the highest with the hash.
     pub(super) fn judge_owned_start(
         &self,
         owner: ApplicationId,
-        latest: Option<&OutgoingPayment>,
+        (live, last_index): (Option<&OutgoingPayment>, u64),
         follows: u64,
     ) -> StartVerdict {
         let own_index = self.owned_payment.map_or(0, |own| own.index);
         if own_index > follows {
             return StartVerdict::Ignore;
         }
-        match latest.filter(|latest| !latest.has_failed()) {
+        match live {
             Some(live) if live.is_trackable_in(Scope::Application(owner)) => StartVerdict::Ignore,
             Some(_) => StartVerdict::Refuse("another application has paid this hash or is paying it"),
-            None if follows == own_index.max(latest.map_or(0, |failed| failed.index)) => {
-                StartVerdict::Proceed
-            }
+            None if follows == own_index.max(last_index) => StartVerdict::Proceed,
             // The caller may have tracked the other payment to its failure, and refunded its user.
             None => StartVerdict::Refuse("another client sent this hash at the same time: send it again"),
         }

@@ -187,10 +187,16 @@ impl OutgoingPayment {
             || self.success().is_some_and(|paid| paid.is_foreign)
     }
 
-    /// Returns the open attempt of a payment in flight.
+    /// Returns whether the payment takes no route, because it is for one of the cluster's invoices.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        self.attempts.first().is_some_and(|attempt| attempt.request.node.is_internal())
+    }
+
+    /// Returns the open attempt of a payment that is in flight at a front node.
     #[must_use]
     pub fn open_attempt(&self) -> Option<&Attempt> {
-        self.attempts.last().filter(|_| self.end.is_none())
+        self.attempts.last().filter(|_| self.end.is_none() && !self.is_internal())
     }
 
     /// Returns the result, or `None` while the payment is in flight.

@@ -13,7 +13,7 @@ use crate::machine::level;
 use crate::machine::reply::{Reply, invalid};
 use crate::machine::shared::CopyOnWrite;
 use crate::mutant::{Mutant, planted};
-use crate::types::{Msat, NodePubkey, PaymentHash};
+use crate::types::{Msat, NodePubkey, PaymentHash, Scope};
 
 /// The maximum number of attempts of one payment.
 pub const ATTEMPTS_MAX: usize = 16;
@@ -28,7 +28,7 @@ impl Sending {
     /// what the other budgets leave.
     pub(super) fn check_capacity(&self, level: u16, root_key: u64) -> Result<(), Failure> {
         let refuse = |detail| Err(Failure { reason: FailureReason::NoRoute, detail });
-        let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight.len());
+        let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight.len()).saturating_sub(self.internal.len());
         if free == 0 {
             return refuse(format!("{IN_FLIGHT_MAX} payments are in flight already"));
         }
@@ -53,19 +53,61 @@ impl SendingHandler<'_> {
         if new.order.payment_request.len().saturating_add(new.order.options.len()) > ORDER_BYTES_MAX {
             return invalid(format!("the payment request and its options exceed {ORDER_BYTES_MAX} bytes"));
         }
-        let latest = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
-        let is_next = latest.map_or(0, |latest| latest.index) == follows || planted(Mutant::SendStartsAgain);
+        let internal = attempt.as_ref().ok().filter(|request| request.node.is_internal());
+        if internal.is_some() && !self.may_be_internal {
+            return invalid("the setting internal_payments is off");
+        }
+        let (live, last_index) = self.predecessors(new, internal.is_some());
+        let is_next = last_index == follows || planted(Mutant::SendStartsAgain);
         let verdict = match new.owner().filter(|_| self.level >= level::APPLICATIONS) {
-            Some(owner) => self.judge_owned_start(owner, latest, follows),
-            None if is_next && latest.is_none_or(OutgoingPayment::has_failed) => StartVerdict::Proceed,
+            Some(owner) => self.judge_owned_start(owner, (live, last_index), follows),
+            None if is_next && live.is_none() => StartVerdict::Proceed,
             None => StartVerdict::Ignore,
         };
         match verdict {
-            StartVerdict::Proceed => self.begin_payment(new, attempt),
+            StartVerdict::Proceed => match internal {
+                Some(request) => self.begin_internal(new, *request),
+                None => self.begin_payment(new, attempt),
+            },
             StartVerdict::Refuse(why) => self.refuse_payment(new, why),
             StartVerdict::Ignore => {}
         }
         Reply::Done
+    }
+
+    /// Returns the payment that prevents a new one, and the highest index with its hash.
+    ///
+    /// A hash is paid once over a route, and once internally. Nobody can track both, so those must have different owners.
+    fn predecessors(&self, new: &NewPayment, is_internal: bool) -> (Option<&OutgoingPayment>, u64) {
+        let routed = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
+        let internal = self.sending.internal.get(&new.hash).map(|one| &**one).or(self.archived_internal);
+        let (same, other) = if is_internal { (internal, routed) } else { (routed, internal) };
+        let other = other.filter(|one| one.is_trackable_in(Scope::of(new.owner())));
+        let last_index = routed.into_iter().chain(internal).map(|one| one.index).max();
+        (other.into_iter().chain(same).find(|one| !one.has_failed()), last_index.unwrap_or(0))
+    }
+
+    /// Even a payment that its budget refuses gets the attempt, which marks it as internal.
+    fn begin_internal(&mut self, new: &NewPayment, request: AttemptRequest) {
+        let now = (&*self.application_data, self.time_ms);
+        let budgeted = self.sending.check_budget(now, new.root_key, new.amount_msat, Msat::ZERO);
+        let allowed = budgeted.and_then(|_| self.sending.check_capacity(self.level, new.root_key));
+        let attempts = vec![Attempt { request, is_seen: false, failure: None }];
+        let payment = OutgoingPayment { attempts, fee_limit_msat: Msat::ZERO, ..self.new_payment(new) };
+        self.sending.internal.insert(new.hash, CopyOnWrite::new(payment));
+        if let Err(failure) = allowed {
+            self.end_internal(&new.hash, Outcome::Failed(failure));
+        }
+    }
+
+    pub(in crate::machine) fn end_internal(&mut self, hash: &PaymentHash, outcome: Outcome) {
+        let Some(mut payment) = self.sending.internal.remove(hash).map(CopyOnWrite::into_inner) else {
+            return;
+        };
+        if let (Outcome::Failed(failure), Some(attempt)) = (&outcome, payment.attempts.last_mut()) {
+            attempt.failure = Some(failure.clone());
+        }
+        self.finish_payment(payment, outcome);
     }
 
     fn begin_payment(&mut self, new: &NewPayment, attempt: &Result<AttemptRequest, Failure>) {
@@ -94,7 +136,9 @@ impl SendingHandler<'_> {
 
     /// Creates the record of a payment without attempts, and assigns its index.
     pub(super) fn new_payment(&mut self, new: &NewPayment) -> OutgoingPayment {
-        if self.archived_payment.is_some() {
+        let latest =
+            self.archived_payment.into_iter().chain(self.archived_internal).max_by_key(|one| one.index);
+        if latest.is_some_and(OutgoingPayment::has_failed) {
             self.sending.totals.replaced = self.sending.totals.replaced.saturating_add(1);
         }
         self.numbered_payment(new)

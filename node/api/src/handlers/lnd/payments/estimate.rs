@@ -3,6 +3,9 @@
 //! LND answers for an invoice by sending HTLCs, which the payee can hold. It is therefore asked only for routes to nodes.
 
 use super::Call;
+use super::own::OwnInvoice;
+use crate::handlers::context::Context;
+use crate::handlers::lnd::best_tip;
 use crate::handlers::lnd::decode::decode;
 use mux_proto::lndapi::lnrpc::{BlindedPaymentPath, HopHint, PayReq, PaymentFailureReason as Reason};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
@@ -77,6 +80,15 @@ impl Query {
             Self::Node(_, amount) => *amount,
             Self::Invoice(invoice) => Msat(invoice.num_msat.unsigned_abs()),
         }
+    }
+
+    fn is_own(&self, context: &Context) -> bool {
+        let is_offer = |invoice: &PayReq| {
+            let hash = invoice.payment_hash.parse().ok();
+            hash.and_then(|hash| OwnInvoice::behind_paths(context, &hash, &invoice.blinded_paths)).is_some()
+        };
+        self.payee().is_some_and(|tail| tail.start == context.keys.node_pubkey())
+            || matches!(self, Self::Invoice(invoice) if is_offer(invoice))
     }
 
     /// Returns the tail that is only the payee, unless blinded paths hide it.
@@ -171,6 +183,11 @@ pub(super) async fn ask_paying_nodes(
     if query.amount() > amount_max {
         let why = format!("insufficient local balance: the budget allows at most {amount_max} per payment");
         return query.failure(Reason::FailureReasonInsufficientBalance, &why);
+    }
+    if query.is_own(context) && context.sender.why_routed().is_none() {
+        let height = context.read_cluster(best_tip).map_or(0, |tip| tip.height);
+        let time_lock_delay = i64::from(height) + query.payee().map_or(0, |tail| tail.cltv_delta);
+        return Ok(RouteFeeResponse { time_lock_delay, ..Default::default() });
     }
     let fee_max = limits.map_or(Msat(u64::MAX), |limits| limits.fee_max(query.amount()));
     let allowed = RouteLimits { fee_max: Msat(fee_max.0.min(asked.fee_max.0)), ..asked };

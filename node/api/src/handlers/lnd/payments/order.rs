@@ -1,5 +1,6 @@
 //! Validates a request to pay. The errors are LND's.
 
+use super::own::OwnInvoice;
 use super::unpayable::why_unpayable;
 use crate::handlers::context::Context;
 use crate::handlers::lnd::decode::{expiry_s, parse};
@@ -87,11 +88,11 @@ impl Terms {
         Ok(Self { invoice: None, hash, payee, secret, amount_msat })
     }
 
-    /// Returns whether the caller would pay itself. To an application, the cluster's other invoices are another node's.
-    fn is_own(&self, context: &Context) -> bool {
-        let owner = |secret| context.keys.secrets().open(&self.hash, secret)?.owner(secret);
-        self.payee == *context.keys.node_public()
-            && context.scope().includes(self.secret.as_ref().and_then(owner))
+    fn own(&self, context: &Context) -> Option<OwnInvoice> {
+        if self.payee == *context.keys.node_public() {
+            return OwnInvoice::with_secret(context, &self.hash, self.secret.clone()?);
+        }
+        OwnInvoice::behind_paths(context, &self.hash, &self.invoice.as_ref()?.blinded_paths)
     }
 }
 
@@ -119,7 +120,13 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
     } else {
         (Terms::of_invoice(context, &request, given)?, SendPaymentRequest::default())
     };
-    if !request.allow_self_payment && terms.is_own(context) {
+    // To an application, the cluster's other invoices are another node's.
+    let own = terms.own(context);
+    let is_to_cluster = own.is_some() || terms.payee == *context.keys.node_public();
+    if !request.allow_self_payment
+        && is_to_cluster
+        && context.scope().includes(own.as_ref().and_then(OwnInvoice::owner))
+    {
         return refuse("self-payments not allowed");
     }
     let Ok(timeout_s) = u64::try_from(request.timeout_seconds) else {
@@ -162,6 +169,7 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
     });
     let timeout_ms = if timeout_s == 0 { TIMEOUT_S_DEFAULT } else { timeout_s } * 1_000;
     Ok(Order {
+        claim: own.filter(|_| refusal.is_none()).and_then(|own| own.claim(&options)),
         hash,
         root_key,
         payment_request,

@@ -186,7 +186,7 @@ pub(super) async fn final_state(
     let (hash, index, started) = (payment.hash, payment.index, Instant::now());
     let ended = async {
         let mut applied = context.applied();
-        while context.read(|state| state.payment_in_flight(&hash).is_some_and(|open| open.index == index)) {
+        while context.read_cluster(|state| state.payments_with_hash(&hash).any(|open| open.index == index)) {
             if started.elapsed() > SLOW_AFTER {
                 sleep(SLOW_INTERVAL).await;
             }
