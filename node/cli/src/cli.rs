@@ -493,6 +493,12 @@ fn create_replica_files(args: &AddReplicaArgs) -> anyhow::Result<()> {
     if !replaces {
         plan.fit_to_join_files(fixed).map_err(anyhow::Error::msg)?;
     }
+    if let Some(id) = plan.replaced().filter(|_| args.raft_address.is_none()) {
+        let address = &plan.replica.raft_address;
+        bail!(
+            "replica {id} has the default address {address}: pass another as --raft-address, or this one to replace it"
+        );
+    }
     let added = add_replica(&plan).map_err(anyhow::Error::msg)?;
     print(&next_steps_of_added(&added))
 }

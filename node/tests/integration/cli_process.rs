@@ -99,8 +99,39 @@ fn a_replica_that_has_run_refuses_an_empty_data_directory_and_names_the_last_one
     assert_refuses(&files.data_dir);
     std::fs::rename(&files.data_dir, &moved).unwrap();
     run_in(&moved);
+
+    // PowerShell copies text as UTF-16.
+    let unused = read(&plan.dir.join("founding-order"));
+    std::fs::write(&marker, Vec::from_iter(unused.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    run_in(&moved);
     std::fs::remove_dir_all(&moved).unwrap();
     assert_refuses(&moved);
+}
+
+#[test]
+fn muxcli_reaches_its_own_replica_at_an_address_that_the_shared_certificate_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let plan = plan(dir.path(), 1);
+    let (config, ports) = (&write_cluster(&plan).unwrap().replicas[0].config, &plan.replicas[0]);
+    let (listed, other) = (ports.api_listen.to_string(), format!("127.0.0.4:{}", ports.api_listen.port()));
+    std::fs::write(config, std::fs::read_to_string(config).unwrap().replace(&listed, &other)).unwrap();
+    let _replica = Process::replica(config, &dir.path().join("log"));
+    until("getting ready", || get(ports.metrics_listen, "/readyz").0 == 200);
+    let mut status = Command::new(env!("CARGO_BIN_EXE_muxcli"));
+    let output = status.args(["status", "--config"]).arg(config).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn an_added_replica_replaces_none_by_its_default_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let muxd = |line: &str| {
+        Command::new(env!("CARGO_BIN_EXE_muxd")).args(line.split(' ')).current_dir(&dir).output().unwrap()
+    };
+    assert!(muxd("init --dir cluster --replicas 1 --raft-address 127.0.0.1:7404").status.success());
+    let output = muxd("add-replica --dir cluster --id 4");
+    assert_eq!(output.status.code(), Some(64), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("replica 1 has the default address"));
 }
 
 #[test]

@@ -35,6 +35,12 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
     let again = world.try_cli(0, &["member", "add", "5", "127.0.0.1:1"]).await;
     assert!(again.code == REFUSED && again.err.contains("replica 5 is already a member"), "{again:?}");
 
+    world.step("a member that answers is not replaced, however its address is written");
+    let leader = world.cluster.leader().await.unwrap();
+    let address = format!("https://{}/", world.cluster.replicas[leader].raft);
+    let said = world.try_cli(0, &["member", "add", "6", &address, "--replace"]).await;
+    assert!(said.err.contains("still answers"), "{said:?}");
+
     world.step("the cluster shrinks to four and then three replicas, each time by removing the leader");
     for count in [4, 3] {
         let leader = world.cluster.leader().await.unwrap();

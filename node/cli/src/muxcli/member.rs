@@ -10,6 +10,7 @@ use mux_proto::mux::v1::{
     AddMemberRequest, FoundClusterRequest, ListMembersRequest, ListMembersResponse, MemberInfo,
     PromoteMemberRequest, RemoveMemberRequest, ReplicaZone, UpdateDefinitionRequest, WantedMember,
 };
+use muxd_common::input::address::Address;
 use serde_json::{Value, json as value};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -75,6 +76,8 @@ pub(super) async fn found_cluster(client: &Client, as_json: bool) -> Result<Stri
 
 /// Removes the member that has the address of the new replica `id`, if there is one, and returns it.
 async fn remove_former(client: &Client, id: u64, address: &str) -> Result<Option<MemberInfo>, Failure> {
+    let address =
+        Address::parse(address, None).map_or_else(|_| address.to_owned(), |parsed| parsed.to_string());
     let members = list(client).await.map_err(Failure::of_read)?.members;
     let is_known = members.iter().any(|member| member.id == id);
     let Some(former) = members.into_iter().find(|member| member.address == address && member.id != id) else {

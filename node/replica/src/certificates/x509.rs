@@ -99,6 +99,12 @@ impl Certificate {
         &self.der
     }
 
+    /// Returns whether the certificate is valid for this DNS name or IP address.
+    #[must_use]
+    pub fn lists(&self, host: &str) -> bool {
+        self.hosts.iter().any(|listed| listed == host)
+    }
+
     /// Returns whether this is the certificate of an API CA that this program created.
     #[must_use]
     pub fn is_api_ca(&self) -> bool {

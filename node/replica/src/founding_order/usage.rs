@@ -73,7 +73,8 @@ impl MarkerUsage {
         if self.last_data_dir().as_ref() == Some(&data_dir) {
             return Ok(());
         }
-        if !self.path.try_exists()? {
+        // A line in UTF-8 would make a marker in UTF-16 unreadable.
+        if !self.path.try_exists()? || fs::read(&self.path)?.contains(&0) {
             // An incomplete marker would prevent the next start.
             let temporary = self.path.with_extension(std::process::id().to_string());
             let written = append_to(&temporary, &expired_order());

@@ -33,17 +33,25 @@ impl AddressHolders {
 }
 
 impl AddReplica {
-    /// If an earlier replica had the Raft address, makes its configuration the template, and takes over its names, its
-    /// zone and the listeners that are not fixed. Returns whether there is such a configuration.
+    /// Returns the latest replica that had the new one's Raft address.
+    #[doc(hidden)]
+    pub fn replaced(&self) -> Option<ReplicaId> {
+        AddressHolders::of(&self.dir, self.replica.id).at(&self.replica.raft_address)
+    }
+
+    /// Takes over the names, the zone and the listeners that are not fixed from the configuration of the replaced replica,
+    /// which also becomes the default template. Returns whether there is such a configuration.
     #[doc(hidden)]
     pub fn inherit(&mut self, fixed: FixedPorts) -> bool {
+        let Some(id) = self.replaced() else { return false };
+        let mut paths =
+            self.like.clone().into_iter().chain([self.dir.join(format!("replica-{id}/muxd.toml"))]);
+        let found = paths.find_map(|path| {
+            let former = StoredReplica::collect(&path, &mut Vec::new()).ok()?;
+            (former.id == id).then_some((path, former))
+        });
+        let Some((path, former)) = found else { return false };
         let replica = &mut self.replica;
-        let Some(id) = AddressHolders::of(&self.dir, replica.id).at(&replica.raft_address) else {
-            return false;
-        };
-        let path = self.like.clone().unwrap_or_else(|| self.dir.join(format!("replica-{id}/muxd.toml")));
-        let former = StoredReplica::collect(&path, &mut Vec::new()).ok();
-        let Some(former) = former.filter(|former| former.id == id) else { return false };
         for (section, listener, is_fixed) in [
             ("raft", &mut replica.raft_listen, fixed.raft),
             ("api", &mut replica.api_listen, fixed.api),
@@ -62,7 +70,7 @@ impl AddReplica {
         let own = replica.raft_hosts(&self.hosts);
         hosts.retain(|host| *host != identity && *host != format!("{identity}.mux") && !own.contains(host));
         self.hosts.extend(hosts);
-        self.like = Some(path);
+        self.like.get_or_insert(path);
         true
     }
 }

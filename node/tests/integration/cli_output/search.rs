@@ -56,6 +56,11 @@ async fn a_paid_invoice_is_found_by_whatever_the_customer_can_show() {
     assert!(text(&cut.stdout).starts_with("Invoices\nADDED") && text(&cut.stdout).ends_with("Black tea\n"));
     assert_stderr(&cut, "more invoices may match");
     assert_stderr(&search(&["--from", "2021-01", "--to", "2020-01"]).await, "the period is empty");
+    for kind in ["invoice", "payment"] {
+        let denied = muxcli(&server, &[kind, "show", &hex::encode(&preimage)]).await;
+        assert_stderr(&denied, "`muxcli search` finds");
+        assert!(!text(&denied.stderr).contains(&hex::encode(&preimage)));
+    }
     let long = search(&[&hex::encode(&preimage).repeat(20)]).await;
     assert_stderr(&long, "too long");
     assert!(!long.status.success() && !text(&long.stderr).contains(&hex::encode(&preimage)));

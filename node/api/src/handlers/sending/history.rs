@@ -35,7 +35,10 @@ pub(super) async fn find(context: &Context, hash: &[u8]) -> Result<OutgoingPayme
     if is_incomplete && found.as_ref().is_none_or(OutgoingPayment::has_failed) {
         return Err(not_reconciled().into());
     }
-    found.ok_or_else(|| ApiError::NotFound(format!("the cluster has no outgoing payment with hash {hash}")))
+    // The caller may have passed a preimage, so the error does not repeat it.
+    let why =
+        "the cluster has no outgoing payment with this hash; `muxcli search` finds a payment by its preimage";
+    found.ok_or_else(|| ApiError::NotFound(why.into()))
 }
 
 pub(in crate::handlers) async fn require_complete(context: &Context) -> Result<(), ApiError> {

@@ -11,6 +11,7 @@ use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::certificates::Certificate;
 use muxd_replica::config::{ApiAuth, Config, Security};
 use muxd_replica::macaroon::{Bakery, Standard};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -39,13 +40,19 @@ impl ConnectionSettings {
             (config.map(Config::with_renewed_certificates), security.unwrap_or_default());
         let own = client_certificate(target, config.as_ref().filter(|_| security.client_ca.is_some()))?;
         let rpc = if target.rpc.is_empty() {
-            config.as_ref().map(|config| vec![local_address(config)]).ok_or_else(|| missing("--rpc"))?
+            config
+                .as_ref()
+                .map(|config| vec![local_address(config).to_string()])
+                .ok_or_else(|| missing("--rpc"))?
         } else {
             target.rpc.clone()
         };
         let (trust, certificate_file) = match (&target.tls_cert, &config) {
             (Some(path), _) => (CertificateTrust::Issuers(certificate(path)?), path.clone()),
-            (None, Some(config)) => (own_certificate(&config.api.tls_cert)?, config.api.tls_cert.clone()),
+            (None, Some(config)) => {
+                let local = target.rpc.is_empty().then(|| local_address(config));
+                (own_certificate(&config.api.tls_cert, local)?, config.api.tls_cert.clone())
+            }
             (None, None) => return Err(missing("--tls-cert")),
         };
         let (macaroon, bakery) = match (&target.macaroon, &config) {
@@ -94,18 +101,22 @@ pub(in crate::muxcli) fn certificate(path: &Path) -> Result<Vec<u8>, Failure> {
 
 /// Returns how to verify the local replica's TLS certificate. A certificate from another issuer than the cluster's
 /// API CA is pinned, because that issuer may have other customers and the certificate may not cover the local address.
-fn own_certificate(path: &Path) -> Result<CertificateTrust, Failure> {
+/// So is one that lacks `local`, because an added replica shares the certificate of the others.
+fn own_certificate(path: &Path, local: Option<SocketAddr>) -> Result<CertificateTrust, Failure> {
     let pem = certificate(path)?;
     let issued = x509_parser::pem::parse_x509_pem(&pem).is_ok_and(|(_, first)| {
         first.parse_x509().is_ok_and(|certificate| certificate.issuer() != certificate.subject())
     });
-    let is_pinned = issued && !Certificate::all_in(&pem).iter().any(Certificate::is_api_ca);
+    let chain = Certificate::all_in(&pem);
+    let is_unlisted =
+        local.zip(chain.first()).is_some_and(|(local, own)| !own.lists(&local.ip().to_string()));
+    let is_pinned = is_unlisted || (issued && !chain.iter().any(Certificate::is_api_ca));
     Ok(if is_pinned { CertificateTrust::Exactly(path.to_owned()) } else { CertificateTrust::Issuers(pem) })
 }
 
-fn local_address(config: &Config) -> String {
+fn local_address(config: &Config) -> SocketAddr {
     let listen = config.api.listen;
-    if listen.ip().is_unspecified() { format!("127.0.0.1:{}", listen.port()) } else { listen.to_string() }
+    if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, listen.port()).into() } else { listen }
 }
 
 /// Derives an operator's credential from the seed and the replica's newest credential key.

@@ -64,3 +64,14 @@ fn the_files_list_the_current_members_when_all_are_replaced() {
     assert!(file.members.keys().eq(["4", "5", "6"]));
     assert_eq!(file.replicas.len(), 3);
 }
+
+#[test]
+fn a_replacement_keeps_its_listeners_and_zone_with_another_replicas_file_as_the_template() {
+    let (_dir, plan, written) = on_three_machines();
+    let (former, like) = (&plan.replicas[1], Some(written.replicas[0].config.clone()));
+    let mut replica = ClusterPlan::loopback(plan.dir.clone(), 4).replicas.pop().unwrap();
+    replica.raft_address.clone_from(&former.raft_address);
+    let mut add = AddReplica { dir: plan.dir.clone(), like: like.clone(), replica, hosts: Vec::new() };
+    assert!(add.inherit(NO_FLAGS));
+    assert_eq!((add.replica, add.like), (ReplicaPlan { id: 4, ..former.clone() }, like));
+}
