@@ -16,7 +16,9 @@ pub struct FatalErrorLatch {
 }
 
 impl FatalErrorLatch {
-    pub(crate) fn new() -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new() -> Self {
         Self { reason: Arc::new(watch::channel(None).0), files: Arc::default(), loss: Arc::default() }
     }
 

@@ -1,7 +1,7 @@
 //! Searches among invoices on disk.
 
 use super::*;
-use mux_raft::archive::{Archive, MemoryArchive};
+use mux_raft::archive::{DiskArchives, OpenArchive as _};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::clock::Calendar;
 use mux_raft::machine::command::{
@@ -9,6 +9,7 @@ use mux_raft::machine::command::{
 };
 use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State};
+use mux_raft::replica::FatalErrorLatch;
 use mux_raft::testing::part;
 use mux_raft::types::{Msat, NodePubkey, Scope};
 use std::time::{Duration, Instant};
@@ -41,9 +42,8 @@ fn htlc(number: u64) -> ProposedHtlc {
 }
 
 /// Creates and pays invoices at regular intervals, and reopens the archive. An invoice's number is its add index.
-fn history(_dir: &TempDir, per_day: u64, days: u64) -> StateCell {
-    let kept: Arc<dyn Archive> = Arc::new(MemoryArchive::default());
-    let open = || Arc::clone(&kept);
+fn history(dir: &TempDir, per_day: u64, days: u64) -> StateCell {
+    let open = || DiskArchives.open(dir.path(), &[7; 32], FatalErrorLatch::new()).unwrap();
     let (mut state, archive) = (State::default(), open());
     let mut run = |time_ms: u64, command: Command| {
         archive.wait_for_room().unwrap();
