@@ -17,6 +17,14 @@ const OWNER: &str = "CLUSTER";
 const MOUNTS: &str = "/proc/self/mounts";
 
 impl Config {
+    /// Returns this replica's lines in its bootstrap marker. Blocks.
+    #[doc(hidden)]
+    pub fn marker_usage(&self) -> MarkerUsage {
+        let cluster = &self.cluster;
+        let marker = (cluster.founding_order.as_deref(), cluster.seed_file.as_path());
+        MarkerUsage::new(marker, (&cluster.name, cluster.replica_id), &self.raft.data_dir, cluster.join)
+    }
+
     /// Returns the errors and warnings for this host. `starting` is true if this process is about to run the replica.
     /// Otherwise the replica may already be running and using its ports.
     pub(super) fn check_machine(&self, starting: bool) -> (Vec<Problem>, Vec<Problem>) {
@@ -63,7 +71,7 @@ impl Config {
 
     /// Returns where this replica last had its data, if that is known.
     fn last_data_dir(&self) -> Option<PathBuf> {
-        MarkerUsage::of(self).last_data_dir().or_else(|| {
+        self.marker_usage().last_data_dir().or_else(|| {
             // Earlier versions and restores leave no record, so look where `muxd init` puts the data.
             let default = self.cluster.seed_file.with_file_name("data");
             let is_own = DataDirOwner::read(&default).is_none_or(|owner| owner == DataDirOwner::of(self));

@@ -4,7 +4,6 @@
 //! place, because the systemd unit lets the replica write to this file but not to its directory.
 
 use super::{expired_order, founding, has_ended, marker_path};
-use crate::config::Config;
 use mux_raft::consensus::RaftStatus;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -28,16 +27,19 @@ pub struct MarkerUsage {
 }
 
 impl MarkerUsage {
-    /// Returns the lines of the replica with this configuration. Blocks.
-    pub fn of(config: &Config) -> Self {
-        let cluster = &config.cluster;
-        let configured = cluster.founding_order.as_deref();
+    /// Returns the lines of a cluster's replica. Blocks.
+    pub(crate) fn new(
+        (configured, seed_file): (Option<&Path>, &Path),
+        (cluster, replica_id): (&str, u64),
+        data_dir: &Path,
+        joins: bool,
+    ) -> Self {
         Self {
-            path: marker_path(configured, &cluster.seed_file),
-            prefix: format!("{USED_BY}{} of {} with the data in ", cluster.replica_id, cluster.name),
-            data_dir: config.raft.data_dir.clone(),
-            could_bootstrap: !cluster.join
-                && founding(configured, &cluster.seed_file).is_ok_and(|policy| !has_ended(&policy)),
+            path: marker_path(configured, seed_file),
+            prefix: format!("{USED_BY}{replica_id} of {cluster} with the data in "),
+            data_dir: data_dir.to_owned(),
+            could_bootstrap: !joins
+                && founding(configured, seed_file).is_ok_and(|policy| !has_ended(&policy)),
         }
     }
 

@@ -26,7 +26,7 @@ use muxd_replica::NodeWiring;
 use muxd_replica::certificates::{CertificateInstaller, CertificateStore, Listeners, TlsFiles};
 use muxd_replica::config::{Config, DataDirOwner, Security};
 use muxd_replica::definition::{self, DefinitionGauges};
-use muxd_replica::founding_order::{ENDED, MarkerUsage};
+use muxd_replica::founding_order::ENDED;
 use muxd_replica::joined::{JoinedMacaroons, JoinedNet};
 use muxd_replica::kubernetes::{self, BootstrapRecord};
 use muxd_replica::shutdown::{self, step};
@@ -159,7 +159,7 @@ async fn start(
     replica.fit_to_volume();
     note_owner(&config).await;
     if record.is_none() {
-        tokio::spawn(MarkerUsage::of(&config).record(replica.status()));
+        tokio::spawn(config.marker_usage().record(replica.status()));
     }
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
     let met = VerifiedNodes::kept_in(&config.raft.data_dir);
