@@ -274,9 +274,9 @@ fn an_accepted_hold_invoice_is_never_displaced() {
 
 #[test]
 fn a_hold_invoice_stays_if_its_creator_would_see_the_other_invoice_settle() {
-    for squatter in [new_invoice(1, InvoiceKind::Hold, 1_000), owned_invoice(PAYEE, 1, InvoiceKind::Hold)] {
+    for squatter in [new_invoice(9, InvoiceKind::Hold, 1_000), owned_invoice(PAYEE, 9, InvoiceKind::Hold)] {
         let mut world = enabled();
-        world.run(Command::AddInvoice(Box::new(squatter)));
+        world.run(Command::AddInvoice(Box::new(NewInvoice { hash: hash(1), ..squatter })));
         assert_ne!(world.judge(1, outside(InvoiceKind::Stateless, whole_htlc(1, 1))), Verdict::Settle);
         assert_eq!(world.state_of(1), InvoiceState::Open);
     }

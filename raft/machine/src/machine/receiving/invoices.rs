@@ -166,9 +166,8 @@ pub(in crate::machine) fn cancel_without_effect(
         }
         (_, None) => Some(Rejection::UnknownInvoice(hash)),
         // Another client can use the hash of a stateless invoice for a hold invoice.
-        (CancelScope::Unseen { .. }, Some(invoice))
-            if sets.extended.feature_level() >= level::SQUATTERS
-                && invoice.terms.kind == InvoiceKind::Hold =>
+        (CancelScope::Unseen { terms, .. }, Some(invoice))
+            if sets.extended.feature_level() >= level::SQUATTERS && invoice.terms.kind != terms.kind =>
         {
             Some(Rejection::UnknownInvoice(hash))
         }
