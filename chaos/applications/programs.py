@@ -65,6 +65,16 @@ def boltz_packages() -> Path:
     return installed("boltz", lock.read_bytes(), install)
 
 
+def ln_service_packages() -> Path:
+    npm, wanted = tool("npm"), HERE.parent / "clients" / "package.json"
+
+    def install(directory: Path) -> None:
+        shutil.copy(wanted, directory)
+        subprocess.run([npm, "install", "--ignore-scripts", "--no-audit", "--no-fund"], cwd=directory, check=True)
+
+    return installed("ln-service", wanted.read_bytes(), install)
+
+
 def go_programs() -> Path:
     """Builds `aperture` and `lndclient_start` in Aperture's module, because `go install` refuses its replace directive."""
     go, start = tool("go"), HERE / "lndclient_start.go"

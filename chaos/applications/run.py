@@ -12,7 +12,7 @@ import contextlib
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from aperture import check_aperture
@@ -28,7 +28,8 @@ from user import User
 ACCOUNTS: dict[str, type[LnbitsAccount | NutshellAccount]] = {"lnbits": LnbitsAccount, "nutshell": NutshellAccount}
 
 
-def check_wallets(testbed: Testbed) -> str:
+@contextlib.contextmanager
+def running_users(testbed: Testbed) -> Iterator[list[User]]:
     cluster, users = testbed.cluster, []
     with contextlib.ExitStack() as running:
         for name, account in ACCOUNTS.items():
@@ -42,6 +43,11 @@ def check_wallets(testbed: Testbed) -> str:
             url = f"http://127.0.0.1:{port}"
             running.enter_context(serving(command, packages, environment, data.with_suffix(".log"), url + account.READY_PATH))
             users.append(User(name, account(url), cluster))
+        yield users
+
+
+def check_wallets(testbed: Testbed) -> str:
+    with running_users(testbed) as users:
         return Scenario(users, testbed).run()
 
 

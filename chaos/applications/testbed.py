@@ -25,8 +25,14 @@ class Testbed:
 
 
 @contextlib.contextmanager
-def running_testbed(demo: Path, directory: Path) -> Iterator[Testbed]:
-    directory.mkdir()
-    with running_cluster(demo, directory / "cluster") as cluster, Balancer(cluster) as balancer, OutsideCallTrap() as trap:
+def testbed_for(cluster: Cluster, directory: Path) -> Iterator[Testbed]:
+    with Balancer(cluster) as balancer, OutsideCallTrap() as trap:
         yield Testbed(cluster, balancer, directory, trap.environment())
         assert not trap.requests, f"an application tried to call other hosts: {trap.requests}"
+
+
+@contextlib.contextmanager
+def running_testbed(demo: Path, directory: Path) -> Iterator[Testbed]:
+    directory.mkdir()
+    with running_cluster(demo, directory / "cluster") as cluster, testbed_for(cluster, directory) as testbed:
+        yield testbed

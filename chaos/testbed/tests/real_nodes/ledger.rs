@@ -163,7 +163,7 @@ async fn add_cln(network: &mut Network, backend: Backend) {
 }
 
 /// Returns the path of the new application's macaroon.
-async fn add_application(setup: &Payouts, name: &str) -> PathBuf {
+pub(super) async fn add_application(setup: &Payouts, name: &str) -> PathBuf {
     let dir = setup.network.cluster.dir();
     let add = ["app", "add", name, "--per-payment=1btc", "--per-day=1btc", "--dir", dir.to_str().unwrap()];
     let added = setup.muxcli(false, &add).await;

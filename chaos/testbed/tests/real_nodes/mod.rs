@@ -25,6 +25,7 @@ mod hints;
 mod hold_invoice;
 mod hub;
 mod installations;
+mod internal;
 mod jammer;
 mod jamming;
 mod jamming_figures;

@@ -15,7 +15,8 @@ mod transport;
 use super::Backend;
 use super::backend::LND_0_20;
 use mux_proto::mux::v1::{CheckOfferPathsRequest, CheckOfferPathsResponse, CreateOfferRequest};
-use setup::{OfferNetwork, RELAY_ALL};
+use setup::OfferNetwork;
+pub(super) use setup::RELAY_ALL;
 
 /// The amount of most offers. It is not a whole number of satoshis, so that any rounding shows.
 const PRICE_MSAT: u64 = 20_000_123;

@@ -233,6 +233,16 @@ impl Payouts {
         assert!(fees > 0);
     }
 
+    /// Waits for the previous payment's commitment updates, which would delay a measured one on this machine.
+    pub async fn wait_idle(&self) {
+        let is_idle = || async {
+            let channels = self.network.payers[0].channels().await;
+            channels.iter().all(|one| one.pending_htlcs.is_empty()).then_some(())
+        };
+        super::wait_until("the previous payment has left the channels", is_idle).await;
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+
     /// Returns the sum of the front nodes' channel balances.
     pub async fn balance_msat(&self) -> u64 {
         let mut sum = 0;

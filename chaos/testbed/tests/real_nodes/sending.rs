@@ -197,17 +197,7 @@ async fn figures_of_the_time_that_the_cluster_adds(backend: Backend) {
         let order = setup.order(10).await;
         let client =
             if number % 2 == 0 { &setup.network.fronts[0].client } else { &setup.clients[number % 3] };
-        // The nodes share the machine, so the previous payment's commitment updates would delay this one.
-        let is_idle = || async {
-            setup.network.payers[0]
-                .channels()
-                .await
-                .iter()
-                .all(|one| one.pending_htlcs.is_empty())
-                .then_some(())
-        };
-        wait_until("the previous payment has left the channels", is_idle).await;
-        sleep(Duration::from_millis(100)).await;
+        setup.wait_idle().await;
         let started_ns = now_ns();
         assert!(succeeded(&order.send(client).await.unwrap()));
         let ended_ns = now_ns();
