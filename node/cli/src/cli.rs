@@ -13,8 +13,6 @@ mod proxy;
 mod restore;
 mod setup;
 
-pub(crate) use restore::write_recovery_file;
-
 use crate::arguments::parse;
 use crate::formats::Formats;
 use anyhow::{Context as _, anyhow, bail};

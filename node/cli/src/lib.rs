@@ -8,3 +8,4 @@ pub mod cli;
 pub mod formats;
 mod macaroon_file;
 pub mod muxcli;
+mod recovery_file;

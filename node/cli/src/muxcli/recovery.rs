@@ -7,7 +7,7 @@ use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::render;
 use super::sending::confirm;
-use crate::cli::write_recovery_file;
+use crate::recovery_file::write_recovery_file;
 use mux_proto::mux::v1::{ConfirmRecoveryFileRequest, ResumeClusterRequest};
 use mux_raft::machine::recovery::TlsIssuers;
 use muxd_common::input::shown::line;
