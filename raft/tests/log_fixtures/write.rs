@@ -258,8 +258,9 @@ fn remove_under_sets(machine: &mut FixtureReplayer, outside: &mut ScenarioGenera
     act(machine, outside, &ScenarioStep::Report(1));
     // Stateless invoices that the random history does not use.
     for (invoice, nodes) in [(102, vec![removed]), (103, vec![stays]), (108, vec![removed, stays])] {
-        for node in nodes {
-            let (amount, total, chan, blocks, flaw) = (300, 1_000, 1, 160, 0);
+        // Each twice, because `append` gives some entries an earlier request id.
+        for node in nodes.repeat(2) {
+            let (amount, total, chan, blocks, flaw) = (200, 1_000, 1, 160, 0);
             act(
                 machine,
                 outside,
