@@ -37,6 +37,10 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
         Mutant::HeadNotCompared | Mutant::HeadNotAwaited | Mutant::SuspensionNotStored => {
             Disaster::rolls_back(seed)
         }
+        Mutant::InternalSharesInvoice => run.pays_internally(),
+        Mutant::InternalSkipsJournal | Mutant::InternalIgnoresGap | Mutant::DisplacesAccepted => {
+            Disaster::pays_internally(seed)
+        }
         _ => !mutant.name().starts_with("send-") || run.sends(),
     }
 }
@@ -54,6 +58,9 @@ fn disaster_check(mutant: Mutant) -> Option<&'static str> {
         | Mutant::SuspensionNotStored => Some("rollback:"),
         Mutant::ProxyKeepsNoDecision => Some("outage:"),
         Mutant::RestoreForgetsHolds => Some("hold invoice:"),
+        Mutant::InternalSkipsJournal | Mutant::InternalIgnoresGap | Mutant::DisplacesAccepted => {
+            Some("internal:")
+        }
         Mutant::RestoreReusesNumbers => Some("subscriber:"),
         _ => None,
     }

@@ -9,6 +9,7 @@ mod child;
 mod single;
 
 use super::swarm::{Fault, FaultKind, RunConfig};
+use super::world::Disaster;
 pub use child::{ChildArgs, SeedProcess};
 use clap::Parser;
 use clap::builder::{EnumValueParser, TypedValueParser as _};
@@ -35,6 +36,9 @@ pub struct SimulateArgs {
     /// Skip the seeds that send no payments; they do not count towards --seeds
     #[arg(long)]
     sending: bool,
+    /// Skip the seeds without internal payments; they do not count towards --seeds
+    #[arg(long, conflicts_with = "cln")]
+    internal: bool,
     /// Skip the seeds without a Core Lightning node; they do not count towards --seeds
     #[arg(long, conflicts_with = "sending")]
     cln: bool,
@@ -79,7 +83,10 @@ impl SimulateArgs {
     fn seeds(&self) -> impl Iterator<Item = u64> {
         let is_wanted = |run: RunConfig| {
             let hits_all = run.all_at_once.iter().any(|(fault, _)| self.selects(*fault));
+            let is_internal =
+                if self.disaster { Disaster::pays_internally(run.seed) } else { run.pays_internally() };
             (!self.sending || run.sends())
+                && (!self.internal || is_internal)
                 && (!self.cln || run.lnds.cln)
                 && (self.all_at_once.is_none() || hits_all)
         };

@@ -171,6 +171,9 @@ conditions! {
     SendAbandoned InMany "a payment stayed INITIATED until LND was restarted",
     SenderKilled Required "a replica was killed between the commit of an attempt and its request",
     SenderPaused Required "a replica was paused between the commit of an attempt and its request",
+    InternalPaid Required "an internal payment succeeded",
+    InternalHoldPaid Required "an internal payment was held, and its payee settled it",
+    ReservedRefusedHtlc Required "an outside HTLC arrived while an internal payment had reserved its invoice",
     AllDownHolding AllAtOnce "all replicas were down while a node held HTLCs",
     AllPausedHolding AllAtOnce "all replicas were paused while a node held HTLCs",
     AllIsolatedHolding AllAtOnce "no replica reached another while a node held HTLCs",
@@ -202,6 +205,11 @@ conditions! {
     RepeatRefused Disaster "a second payment of an invoice that was paid before a restore failed",
     HoldForceClosed Disaster "the payer of an accepted hold invoice force-closed its channel",
     HoldSettledAfterRestore Disaster "a hold invoice was accepted before a disaster and settled after it",
+    InternalAwaitedCopy Disaster "all replicas were lost while an internal payment waited for a proxy's copy of its entry",
+    InternalRestored Disaster "a restore without a gap followed the success of an internal payment",
+    InternalLostInGap Disaster "the books lacked an internal payment in a reported gap",
+    SquatterDisplaced Disaster "a stateless invoice was paid although a hold invoice had its hash",
+    SquatterKept Disaster "a hold invoice with the hash of a stateless invoice was settled",
 }
 
 /// The number of times each condition was reached. Clones share the counts.

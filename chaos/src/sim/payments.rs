@@ -25,7 +25,7 @@ mod webhook;
 pub use blinded::BlindedIssuer;
 pub use flood::{JUNK_MAX_MSAT, JammingAttack};
 pub use host::PaymentsHost;
-pub(super) use host::client;
+pub(super) use host::{channel, client};
 pub use kind::PaymentKind;
 pub use replica_views::ReplicaViews;
 pub use webhook::RECEIVER;

@@ -2,14 +2,18 @@
 //!
 //! * `withdrawals`: grants the budgets, and draws the invoices to pay.
 //! * `application`: pays one invoice, as an application that refunds its user does.
+//! * `own`, `own_checks`: the payments of the cluster's own invoices, in the runs with internal payments.
 //! * `api`: authenticates the other clients, and records when replicas handle send calls.
 //! * `trap`: catches a replica between the commit of an attempt and its request to LND.
 
 mod api;
 mod application;
+mod own;
+mod own_checks;
 mod trap;
 mod withdrawals;
 
+pub use own::OwnPayments;
 pub use trap::SendRequestHold;
 
 use super::coverage::Coverage;
@@ -34,7 +38,8 @@ pub struct SendingWorkload {
 
 #[derive(Debug, Default)]
 struct WorkloadState {
-    /// The start of the current tick, in Unix milliseconds.
+    /// The start of the current tick, also in Unix milliseconds.
+    now: SimTime,
     now_ms: u64,
     history: SendHistory,
     /// The number of applications that are waiting for the result of a payment.
@@ -54,7 +59,8 @@ impl SendingWorkload {
 
     /// Sets the time for the history. Call it at the start of every tick.
     pub fn set_time(&self, now: SimTime) {
-        self.state.lock().now_ms = HostClock::wall_at(now);
+        let state = &mut *self.state.lock();
+        (state.now, state.now_ms) = (now, HostClock::wall_at(now));
     }
 
     /// Returns the invoices that another client pays now.

@@ -183,6 +183,12 @@ impl RunConfig {
         self.has(FaultKind::DisturbPaying)
     }
 
+    /// Returns whether applications also pay the cluster's own invoices without a route, which needs a proxy's journal.
+    #[must_use]
+    pub fn pays_internally(&self) -> bool {
+        self.sends() && self.lnds.proxies
+    }
+
     /// Returns the replicas' timer settings.
     #[must_use]
     pub fn timing(&self) -> Timing {

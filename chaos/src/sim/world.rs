@@ -232,6 +232,7 @@ impl World {
         self.env.payments.set_time(HostClock::wall_at(self.env.now));
         self.env.sending.iter().for_each(|sending| sending.set_time(self.env.now));
         sending_faults::pay_as_other_client(&self.env);
+        sending_faults::pay_own_invoices(&self.env);
         let (replicas, lnds) = (self.env.hosts.len(), self.env.lnds.len());
         let mut order: Vec<usize> = (0..=replicas + lnds).collect();
         order.shuffle(&mut self.order);

@@ -172,6 +172,11 @@ impl LndHost {
         self.host.id()
     }
 
+    /// Returns the ID of the host that the replicas connect to.
+    pub(in crate::sim) fn proxy_host_id(&self) -> HostId {
+        self.proxy_host.as_ref().unwrap_or(&self.host).id()
+    }
+
     /// Returns whether the node or its proxy runs on this host.
     pub(in crate::sim) fn is_at(&self, host: HostId) -> bool {
         self.host_id() == host || self.proxy_host.as_ref().is_some_and(|proxy| proxy.id() == host)

@@ -169,7 +169,7 @@ struct PaymentsProcess {
     blinded: BlindedIssuer,
 }
 
-fn channel(port: &NetEndpoint, address: &str) -> PeerChannel {
+pub(in crate::sim) fn channel(port: &NetEndpoint, address: &str) -> PeerChannel {
     PeerChannel::new(SimChannel::new(port.clone(), address, API))
 }
 

@@ -32,6 +32,8 @@ pub(super) struct Application {
     pub(super) macaroon: Macaroon,
     pub(super) hash: PaymentHash,
     pub(super) payment_request: String,
+    /// Whether the invoice is the cluster's own.
+    pub(super) is_own: bool,
     pub(super) rng: StdRng,
 }
 
@@ -87,6 +89,7 @@ impl Application {
             fee_limit_msat: i64::try_from(fee_limit_msat).unwrap_or(i64::MAX),
             timeout_seconds: TIMEOUTS_S.choose(&mut self.rng).copied().unwrap_or(0),
             no_inflight_updates: self.rng.random_bool(0.3),
+            allow_self_payment: self.is_own,
             ..SendPaymentRequest::default()
         };
         let mut request = authorized(message, &self.macaroon);

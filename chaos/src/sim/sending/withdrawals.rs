@@ -6,6 +6,7 @@ use crate::sim::random;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::{BudgetLimits, SetBudgetRequest};
 use mux_raft::network::PeerChannel;
+use mux_raft::types::PaymentHash;
 use muxd::macaroon::Bakery;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -13,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const BUDGET_ADMIN_KEY: u64 = 1_000;
+pub(super) const BUDGET_ADMIN_KEY: u64 = 1_000;
 /// The root key of the budget with index 0.
 const FIRST_BUDGET_KEY: u64 = 1_001;
 
@@ -39,7 +40,7 @@ const BURST: usize = 4;
 const WAITING_MAX: usize = 64;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The times for which the network holds an HTLC, in milliseconds.
 const HOLDS_MS: [u64; 10] = [0, 0, 0, 30, 30, 300, 300, 2_000, 6_000, 20_000];
@@ -65,7 +66,7 @@ impl SendingWorkload {
                 // Sometimes two workers of an application take the same withdrawal.
                 for _ in 0..=usize::from(rng.random_bool(0.1)) {
                     let (application, workload) =
-                        (self.application(&invoice, budget, &replicas, rng), self.clone());
+                        (self.application(terms_of(&invoice), budget, &replicas, rng), self.clone());
                     self.state.lock().waiting += 1;
                     tokio::spawn(async move {
                         Box::pin(application.withdraw()).await;
@@ -77,7 +78,7 @@ impl SendingWorkload {
         }
         loop {
             let invoice = ForeignInvoice::new(rng.random(), 10_000, self.now_ms() / 1_000);
-            let mut application = self.application(&invoice, 0, &replicas, rng);
+            let mut application = self.application(terms_of(&invoice), 0, &replicas, rng);
             if let ReportedStatus::Succeeded(..) = Box::pin(application.pay(WIDE.fee_base_msat)).await {
                 return self.state.lock().has_paid_after_faults = true;
             }
@@ -86,7 +87,7 @@ impl SendingWorkload {
     }
 
     /// Grants the budgets at any replica, retrying until the cluster has a leader and the feature level for it.
-    async fn grant_budgets(&self, replicas: &[PeerChannel], rng: &mut StdRng) {
+    pub(super) async fn grant_budgets(&self, replicas: &[PeerChannel], rng: &mut StdRng) {
         let admin = Bakery::new(&self.keys).bake_budget_admin(BUDGET_ADMIN_KEY, &rng.random());
         for (limits, root_key_id) in BUDGETS.into_iter().zip(FIRST_BUDGET_KEY..) {
             self.state.lock().history.budgets.push(limits);
@@ -103,21 +104,21 @@ impl SendingWorkload {
         }
     }
 
-    fn application(
+    pub(super) fn application(
         &self,
-        invoice: &ForeignInvoice,
+        (hash, amount_msat, payment_request): (PaymentHash, u64, String),
         budget: usize,
         replicas: &[PeerChannel],
         rng: &mut StdRng,
     ) -> Application {
-        let withdrawal = Withdrawal { amount_msat: invoice.amount_msat.unwrap_or(0), budget };
-        self.state.lock().history.withdrawals.insert(invoice.hash(), withdrawal);
+        self.state.lock().history.withdrawals.insert(hash, Withdrawal { amount_msat, budget });
         Application {
             workload: self.clone(),
             replicas: replicas.to_vec(),
             macaroon: Bakery::new(&self.keys).bake_spending(FIRST_BUDGET_KEY + budget as u64, &rng.random()),
-            hash: invoice.hash(),
-            payment_request: invoice.encode(),
+            hash,
+            payment_request,
+            is_own: false,
             rng: StdRng::from_rng(rng),
         }
     }
@@ -136,6 +137,10 @@ impl SendingWorkload {
             aliases.iter().map(|alias| ((*alias).to_owned(), draw_behavior(rng, success))).collect();
         invoice
     }
+}
+
+fn terms_of(invoice: &ForeignInvoice) -> (PaymentHash, u64, String) {
+    (invoice.hash(), invoice.amount_msat.unwrap_or(0), invoice.encode())
 }
 
 fn draw_behavior(rng: &mut StdRng, success: RouteResult) -> PayeeBehavior {

@@ -6,10 +6,12 @@
 //! * `faults`: the faults around the disaster, and the gaps that they may cause.
 //! * `operator`: backups and restores. `old_cluster`: what the lost cluster had, and the return of its majority.
 //! * `rollback`: volumes from a snapshot, before the replicas are lost. `outage`: replicas that return after all expiries.
+//! * `internal`: the applications that pay each other.
 //! * `audit`: the end of a run, which collects the records for [`crate::check::disaster`].
 
 mod audit;
 mod faults;
+mod internal;
 mod old_cluster;
 mod operator;
 mod outage;
@@ -25,7 +27,8 @@ use crate::sim::coverage::Coverage;
 use crate::sim::host::{CrashKind, Host, HostId};
 use crate::sim::lnd::{LndHost, SimChain};
 use crate::sim::net::{NetConditions, NetEndpoint, Network};
-use crate::sim::swarm::RunConfig;
+use crate::sim::sending::{OwnPayments, SendingWorkload};
+use crate::sim::swarm::{FaultKind, RunConfig};
 use crate::sim::time::SimTime;
 use crate::sim::trace::{self, Trace};
 use crate::sim::{panics, payments, random};
@@ -83,6 +86,9 @@ pub struct Disaster {
     clients: Host,
     port: NetEndpoint,
     shop: MerchantWorkload,
+    /// Both are `None` in a run without internal payments.
+    sending: Option<SendingWorkload>,
+    own: Option<OwnPayments>,
     faults: FaultPlan,
     backups: Vec<Backup>,
     /// The gaps that have been logged.
@@ -102,6 +108,13 @@ fn configuration(seed: u64) -> RunConfig {
         config.keep_logs = LONG_LOG;
     }
     (config.lnds.proxies, config.lnds.standbys) = (true, false);
+    // This fault only turns sending on here.
+    if !config.lnds.cln
+        && !Disaster::outlasts_expiry(seed)
+        && random::stream(seed, "internal").random_ratio(1, 3)
+    {
+        config.faults.push((FaultKind::DisturbPaying, 0));
+    }
     config
 }
 
@@ -123,13 +136,18 @@ impl Disaster {
             lnd.separate_proxy(HostId(proxy), &network, &front_nodes::of_sidecars(&config));
         }
         let fronts = Arc::new(FrontNodeConfig::new(&config, &lnds));
-        let cluster = SharedReplicaConfig::new(&FIRST_MEMBERS, dir, &config, Arc::clone(&fronts), None);
+        let coverage = Coverage::default();
+        let sending =
+            config.sends().then(|| SendingWorkload::new(seed, Arc::clone(&fronts.keys), coverage.clone()));
+        let cluster =
+            SharedReplicaConfig::new(&FIRST_MEMBERS, dir, &config, Arc::clone(&fronts), sending.clone());
         let hosts = FIRST_MEMBERS.map(|id| ReplicaHost::new(id, &cluster, &network, &config)).into();
         let mut clients = Host::new(clients, network.clone());
         clients.start(SimTime::ZERO, 0, |_, _| async {});
         let port = clients.port().expect("the host was just started").clone();
-        let (replicas, coverage) =
-            (FIRST_MEMBERS.map(|id| payments::client(&port, &api_of(id))), Coverage::default());
+        let replicas = FIRST_MEMBERS.map(|id| payments::client(&port, &api_of(id)));
+        let channels = || FIRST_MEMBERS.map(|id| payments::channel(&port, &api_of(id))).into();
+        let own = sending.clone().map(|sending| OwnPayments::new(sending, channels(), &lnds, trace.clone()));
         let shop = MerchantWorkload::new(
             &clients,
             replicas.into(),
@@ -154,6 +172,8 @@ impl Disaster {
             clients,
             port,
             shop,
+            sending,
+            own,
             faults,
             backups: Vec::new(),
             gaps: Vec::new(),
@@ -170,6 +190,11 @@ impl Disaster {
     /// Returns whether the first restore of this seed lacks payments until a journal turns up.
     pub(crate) const fn delays_journal(seed: u64) -> bool {
         seed.is_multiple_of(LATE_JOURNAL_EVERY)
+    }
+
+    /// Returns whether the runs of this seed have internal payments.
+    pub(crate) fn pays_internally(seed: u64) -> bool {
+        configuration(seed).pays_internally()
     }
 
     /// Loses all replicas once or twice, each time after at most `time` with payments and faults.
@@ -196,6 +221,9 @@ impl Disaster {
         self.call("the first payment", self.shop.clone().open())?;
         if Self::outlasts_expiry(self.config.seed) {
             return self.outlast_expiry();
+        }
+        if let Some(own) = self.own.clone() {
+            self.call("the set-up of internal payments", own.prepare())??;
         }
         self.take_backup()?;
         if self.config.seed.is_multiple_of(MISTAKE_EVERY) {
@@ -248,6 +276,10 @@ impl Disaster {
         let (now, until) = (self.now, self.now + self.config.tick());
         self.network.tick(now, until);
         self.lnds.iter_mut().for_each(|lnd| lnd.step(now, until));
+        self.sending.iter().for_each(|sending| sending.set_time(now));
+        if now.is_multiple_of(OwnPayments::INTERVAL) {
+            self.start_own_order();
+        }
         self.clients.step(now, until);
         for at in 0..self.hosts.len() {
             self.hosts[at].step(now, until);

@@ -6,8 +6,9 @@ use super::replica_host::{self, ReplicaHost, RunningReplica, SharedReplicaConfig
 use crate::lndsim::core::Command;
 use crate::sim::lnd::{FORWARD_CHANNEL, LndHost, RunningLnd, SimChain};
 use crate::sim::payments::{BlindedIssuer, PaymentWorkload, PaymentsHost, RECEIVER};
+use crate::sim::sending::{OwnPayments, SendingWorkload};
 use crate::sim::trace::{self, Trace};
-use crate::sim::{coverage::Coverage, host::HostId, net::Network, sending::SendingWorkload};
+use crate::sim::{coverage::Coverage, host::HostId, net::Network};
 use crate::sim::{swarm::FaultTarget, swarm::RunConfig, time::SimTime};
 use mux_proto::lndsim::v1::{HtlcEntry, SetDownstreamRequest, SetStageLimitRequest, Stage};
 use mux_proto::lndsim::v1::{channel_entry::Status, set_downstream_request::Behaviour};
@@ -45,6 +46,7 @@ pub(super) trait Driver {
 
 pub(super) struct Environment {
     pub(super) swarm: RunConfig,
+    pub(super) cluster_id: [u8; 32],
     pub(super) now: SimTime,
     pub(super) network: Network,
     pub(super) trace: Trace,
@@ -57,6 +59,8 @@ pub(super) struct Environment {
     pub(super) blinded: BlindedIssuer,
     /// `None` in a run that sends no payments.
     pub(super) sending: Option<SendingWorkload>,
+    /// `None` in a run without internal payments.
+    pub(super) own: Option<OwnPayments>,
     pub(super) proposed: ProposalRecord,
     pub(super) violations: Violations,
 }
@@ -80,6 +84,7 @@ impl Environment {
             }
         }
         let fronts = Arc::new(FrontNodeConfig::new(&swarm, &lnds));
+        let cluster_id = fronts.config.api.cluster_id;
         let blinded = BlindedIssuer::new(&fronts.keys, &lnds, &chain);
         let sending =
             swarm.sends().then(|| SendingWorkload::new(seed, Arc::clone(&fronts.keys), coverage.clone()));
@@ -105,12 +110,16 @@ impl Environment {
             replicas,
             blinded.clone(),
         );
+        let channels = || (0..hosts.len()).filter_map(|at| payers.replica_channel(at)).collect();
         if let Some(sending) = sending.clone() {
-            let replicas = (0..hosts.len()).filter_map(|at| payers.replica_channel(at)).collect();
-            drop(payers.call(Box::pin(sending.run(replicas, front_nodes::aliases(&swarm).collect()))));
+            drop(payers.call(Box::pin(sending.run(channels(), front_nodes::aliases(&swarm).collect()))));
         }
+        let own = sending.clone().filter(|_| swarm.pays_internally());
+        let own = own.map(|sending| OwnPayments::new(sending, channels(), &lnds, trace.clone()));
+        own.iter().for_each(|own| drop(payers.call(Box::pin(own.clone().enable()))));
         Self {
             swarm,
+            cluster_id,
             now,
             network,
             trace,
@@ -122,6 +131,7 @@ impl Environment {
             payers,
             blinded,
             sending,
+            own,
             proposed,
             violations,
         }

@@ -7,7 +7,7 @@ use super::{invariants::InvariantChecker, jamming_peers::with_junk_detached};
 use super::{settlements::SettlementChecker, state_replay};
 use crate::ledger::{ClusterView, HtlcView, LndView, PartOutcome, PartRecord, PaymentRecord, check};
 use crate::sim::host::{CrashKind, HostClock};
-use crate::sim::{coverage::Condition, lnd::LndHost, payments::ReplicaViews};
+use crate::sim::{coverage::Condition, lnd::LndHost, payments::ReplicaViews, sending::OwnPayments};
 use mux_proto::lndsim::v1::HtlcEntry;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
@@ -308,9 +308,11 @@ fn view(
             }
         }
     }
+    // The invoices that applications pay too have their own check.
+    let shared = env.own.as_ref().map(OwnPayments::amounts).unwrap_or_default();
     let lnds = env.lnds.iter().filter_map(|lnd| {
         let mut ledger = lnd.running()?.ledger();
-        ledger.htlcs.retain(|htlc| !is_own(htlc));
+        ledger.htlcs.retain(|htlc| !is_own(htlc) && shared.keys().all(|hash| hash.0 != *htlc.payment_hash));
         let (alias, node) = (lnd.alias().to_owned(), lnd.node());
         Some(LndView { alias, node, htlcs: ledger.htlcs, complaints: ledger.complaints })
     });

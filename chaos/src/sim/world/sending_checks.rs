@@ -25,7 +25,10 @@ impl World {
             return;
         }
         let (history, payouts) = (sending.history(), payouts(&self.env));
-        let mut problems = history.check(&payouts);
+        let mut problems = match self.env.own.as_ref().zip(self.env.ahead()) {
+            Some((own, seen)) => own.check(&seen.replica.cell(), &self.env.lnds, payouts),
+            None => history.check(&payouts),
+        };
         match unfinished.map_or_else(|| outgoing_payments(&self.env), Err) {
             Ok(payments) => {
                 problems.extend(find_repeats(&payments, sending.trap.requests()));

@@ -4,8 +4,10 @@
 use super::supervisor::Supervisor;
 use super::{environment::Environment, faults::ActiveFaults, lnd_faults::LndFaultStep};
 use crate::lndsim::core::Command;
+use crate::sim::sending::OwnPayments;
 use crate::sim::{coverage::Condition, host::CrashKind, random, sending::SendingWorkload};
 use mux_proto::lndsim::v1::SetPayingRequest;
+use mux_raft::machine::State;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -92,4 +94,17 @@ fn draw_delay_ms(rng: &mut StdRng, chance: f64) -> u64 {
     }
     let range = if rng.random_bool(0.6) { 100..=9_000 } else { 15_000..=40_000 };
     rng.random_range(range)
+}
+
+/// Starts the due order of an own invoice, and reports a backup now and then.
+pub(super) fn pay_own_invoices(env: &Environment) {
+    let Some(own) = env.own.as_ref().filter(|_| env.now.is_multiple_of(OwnPayments::INTERVAL)) else {
+        return;
+    };
+    drop(env.payers.call(Box::pin(own.clone().order())));
+    if let Some(seen) = env.ahead().filter(|_| env.now.is_multiple_of(10 * OwnPayments::INTERVAL)) {
+        drop(
+            env.payers.call(Box::pin(own.clone().confirm_backup(env.cluster_id, seen.read(State::time_ms)))),
+        );
+    }
 }

@@ -3,6 +3,7 @@
 use super::Disaster;
 use crate::check::disaster::FinalRecords;
 use crate::sim::coverage::Condition;
+use crate::sim::sending::OwnPayments;
 use crate::sim::world::ledger_checks;
 use crate::sim::world::replica_host::ReplicaHost;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
@@ -34,24 +35,27 @@ impl Disaster {
         self.heal()?;
         self.finish_payments()?;
         self.call("a new payment", self.shop.clone().sell_one())?;
+        self.finish_own_payments()?;
         self.clients.spawn(self.shop.clone().pay_all_again());
         self.finish_payments()?;
         let books = self.read_books()?;
         // A gap that a late journal has closed excuses nothing.
         let gaps =
             self.leader().map(|leader| leader.read(|state| state.all_restore_gaps().cloned().collect()));
-        let records =
+        let mut records =
             FinalRecords { received: self.read_ledgers(&books), books, gaps: gaps.unwrap_or_default() };
         self.coverage.met_if(Condition::JournalReadLate, records.gaps.is_empty() && !self.gaps.is_empty());
         let is_missing = |hash| !records.books.contains_key(hash);
         self.coverage.met_if(Condition::PaymentLostInGap, records.received.keys().any(is_missing));
+        let own_violations = self.check_own_payments(&mut records);
         let deadline = self.now + DELIVERY;
         loop {
             self.accept_gaps();
             self.run_for(STEP)?;
             let violations = self.shop.history().check(&records);
             if violations.is_empty() || self.now >= deadline {
-                let violations = [violations, self.shop.check_blinded(&records.books)].concat();
+                let violations =
+                    [own_violations, violations, self.shop.check_blinded(&records.books)].concat();
                 return Ok(if violations.is_empty() { self.check_ledger(&records) } else { violations });
             }
         }
@@ -68,9 +72,12 @@ impl Disaster {
     fn finish_payments(&mut self) -> Result<(), String> {
         let is_final = |state: &State| state.decided_from(1).all(|one| one.state != InvoiceState::Settling);
         for step in 0..STEPS_MAX {
+            self.confirm_backup();
             self.accept_gaps();
             self.run_for(STEP)?;
-            if self.shop.in_flight() == 0 && self.leader().is_some_and(|leader| leader.read(is_final)) {
+            let is_paying =
+                self.shop.in_flight() > 0 || self.own.as_ref().is_some_and(OwnPayments::is_paying_outside);
+            if !is_paying && self.leader().is_some_and(|leader| leader.read(is_final)) {
                 break;
             }
             if step >= STEPS_WITHOUT_BLOCKS {

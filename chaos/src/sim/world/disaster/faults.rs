@@ -61,6 +61,8 @@ pub(super) struct FaultPlan {
     crashed: BTreeSet<NodePubkey>,
     /// Whether the current cluster has had that time at least once. It can repair a journal only from its own cursor.
     has_cursors: bool,
+    /// Whether a restore with internal payments had a reason to lack entries of the Raft log.
+    pub(super) may_lack_internal: bool,
     /// Whether [`Fault::WipeProxy`] has happened.
     pub(super) is_wiped: bool,
     /// The last time at which a process or a link was down.
@@ -102,6 +104,7 @@ impl FaultPlan {
 
     pub(super) fn explains(&self, gap: &RestoreGap) -> bool {
         self.damaged.iter().any(|damaged| gap.node.is_none_or(|node| node == *damaged))
+            || (self.may_lack_internal && gap.node.is_none())
     }
 
     fn note_proxy_crash(&mut self, node: NodePubkey) {
@@ -270,6 +273,7 @@ impl Disaster {
         }
         let delay = random::time_in(&mut self.rng, &(0..=150));
         self.run_for(delay)?;
+        let cut = self.cut_off_copies()?;
         self.read_books()?;
         self.stop_old_majority();
         let is_first = self.shop.history().restores == 0;
@@ -281,6 +285,10 @@ impl Disaster {
         self.log(format_args!("all replicas are lost ({how:?})"));
         for host in &mut self.hosts {
             host.end(how);
+        }
+        for (replica, proxy) in cut {
+            self.network.break_connections(replica, proxy);
+            self.network.release(replica, proxy);
         }
         if is_first && self.has_fences() && self.rng.random() {
             self.keep_old_majority();

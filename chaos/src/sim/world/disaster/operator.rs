@@ -64,8 +64,13 @@ impl Disaster {
         self.log(format_args!("backup {number} is restored"));
         Arc::make_mut(&mut self.fronts).config.api.cluster_id = self.rng.random();
         let first = 10 * ReplicaId::from(self.shop.history().restores + 1) + 1;
-        let cluster =
-            SharedReplicaConfig::new(&[first], &self.dir, &self.config, Arc::clone(&self.fronts), None);
+        let cluster = SharedReplicaConfig::new(
+            &[first],
+            &self.dir,
+            &self.config,
+            Arc::clone(&self.fronts),
+            self.sending.clone(),
+        );
         self.members = if self.rng.random_bool(0.3) { self.hosts.len() } else { 1 };
         for (host, id) in self.hosts[..self.members].iter_mut().zip(first..) {
             host.move_to(&cluster, id);
@@ -80,6 +85,12 @@ impl Disaster {
         };
         let options = RecoveryOptions { void_open, replay, is_dry_run: false, refuses_running_cluster: true };
         let (recovered, gaps) = self.restore_disk(&backup.path, options)?;
+        if let Some(own) = &self.own {
+            self.faults.may_lack_internal |= replay != ReplayLimit::NONE || self.old.copied.is_none();
+            own.note_restore(
+                gaps.iter().any(|gap| gap.cause.starts_with("internal payments may be missing")),
+            );
+        }
         self.check_replay(&recovered, replay == ReplayLimit::NONE)?;
         self.expect_old_majority(&recovered);
         self.coverage.met_if(Condition::RestoredWithoutGap, gaps.is_empty() && !void_open);

@@ -3,6 +3,7 @@
 
 mod incomplete_sets;
 mod numbers;
+mod reservations;
 
 use super::{LogChecker, describe};
 use crate::sim::coverage::Coverage;
@@ -11,10 +12,11 @@ use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::store::InspectedEntry;
 use numbers::SequenceNumbers;
+use reservations::ReservationChecker;
 
 impl LogChecker {
-    /// Returns the state after applying all entries up to this one, and checks the sequence numbers and the incomplete
-    /// HTLC sets along the way.
+    /// Returns the state after applying all entries up to this one, and checks the sequence numbers, the incomplete
+    /// HTLC sets and the reservations along the way.
     pub(in crate::sim::world) fn replay(
         &self,
         upto: LogPosition,
@@ -22,7 +24,7 @@ impl LogChecker {
     ) -> Result<State, String> {
         let (mut state, archive, mut numbers) =
             (State::default(), MemoryArchive::default(), SequenceNumbers::default());
-        let mut sets = IncompleteSetChecker::default();
+        let (mut sets, mut reservations) = (IncompleteSetChecker::default(), ReservationChecker::default());
         for at in self.leading_to(upto)? {
             let wrong = |why: &dyn std::fmt::Display| format!("cannot replay {}: {why}", describe(at));
             let (bytes, _) =
@@ -34,7 +36,11 @@ impl LogChecker {
                 numbers.check_entry(&state, &archive, event).map_err(|error| wrong(&error))?;
             }
             let command = command.as_ref().map(|envelope| envelope.command.base());
-            sets.check_entry(&state, command, &applied.changes, coverage)
+            reservations
+                .check_entry(&state, command, &applied.changes, coverage)
+                .and_then(|reserved| {
+                    sets.check_entry(&state, (command, reserved), &applied.changes, coverage)
+                })
                 .map_err(|why| format!("{}: {why}", describe(at)))?;
         }
         Ok(state)

@@ -58,11 +58,11 @@ impl AppliedEntry<'_> {
 }
 
 impl IncompleteSetChecker {
-    /// Checks one entry. `state` is the state after it.
+    /// Checks one entry. `state` is the state after it. All parts of the invoice that it has `reserved` give way.
     pub(super) fn check_entry(
         &mut self,
         state: &State,
-        command: Option<&Command>,
+        (command, reserved): (Option<&Command>, Option<PaymentHash>),
         events: &[Event],
         coverage: &Coverage,
     ) -> Result<(), String> {
@@ -81,7 +81,9 @@ impl IncompleteSetChecker {
         }
         let entry = AppliedEntry { state, proposals, events };
         for (key, part) in &self.parts {
-            if state.verdict(key) != Some(Verdict::Fail(FailReason::MppTimeout)) {
+            if state.verdict(key) != Some(Verdict::Fail(FailReason::MppTimeout))
+                || reserved == Some(part.hash)
+            {
                 continue;
             }
             coverage.met(self.reason_to_fail(&entry, key, part).ok_or_else(|| {
