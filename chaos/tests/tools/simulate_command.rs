@@ -67,6 +67,15 @@ fn a_cluster_that_loses_all_replicas_recovers_its_payments() {
     assert!(!recovered.unwrap().contains("NEVER"), "{text}");
 }
 
+/// In this seed, an outside HTLC arrives for a hold invoice that holds an internal payment, and the restore has no replay.
+#[test]
+#[ignore = "takes half a minute; the CI stage `faults` runs it"]
+fn a_short_run_restores_no_internal_payment_without_its_payer() {
+    let (output, text) =
+        simulate(&["--disaster", "--internal", "--seeds", "1", "--seed", "35", "--seconds", "20"]);
+    assert!(output.status.success(), "{text}");
+}
+
 #[test]
 fn a_failed_seed_is_reported_with_its_trace_and_a_command_to_reproduce_it() {
     let dir = tempfile::TempDir::new().unwrap();

@@ -206,9 +206,11 @@ impl ReceiptSource {
                 self.consensus.read_barrier().await?;
                 found = self.find(hash).await?;
             }
-            // An accepted invoice may be open again when the HTLC is applied.
+            // An accepted invoice may be open again when the HTLC is applied, unless it holds an internal payment. A restore
+            // would recover that one without its payer.
             if let Some(mut receipt) = found
                 && receipt.invoice.needs_preimage()
+                && !receipt.invoice.is_paid_internally()
                 && matches!(receipt.invoice.state, InvoiceState::Open | InvoiceState::Accepted)
             {
                 receipt.offered = parts;
