@@ -67,12 +67,13 @@ fn a_cluster_that_loses_all_replicas_recovers_its_payments() {
     assert!(!recovered.unwrap().contains("NEVER"), "{text}");
 }
 
-/// In this seed, an outside HTLC arrives for a hold invoice that holds an internal payment, and the restore has no replay.
+/// In seed 34, a subscriber reads an internal payment that `lnd_settled_at_decision` has numbered before it is final. In seed 35,
+/// an outside HTLC arrives for a hold invoice that holds an internal payment, and the restore has no replay.
 #[test]
-#[ignore = "takes half a minute; the CI stage `faults` runs it"]
-fn a_short_run_restores_no_internal_payment_without_its_payer() {
+#[ignore = "takes a minute; the CI stage `faults` runs it"]
+fn a_short_run_with_internal_payments_survives_a_restore() {
     let (output, text) =
-        simulate(&["--disaster", "--internal", "--seeds", "1", "--seed", "35", "--seconds", "20"]);
+        simulate(&["--disaster", "--internal", "--seeds", "2", "--seed", "34", "--seconds", "20"]);
     assert!(output.status.success(), "{text}");
 }
 

@@ -67,6 +67,12 @@ pub(super) fn is_withheld(context: &Context, invoice: &Invoice) -> bool {
 
 /// Waits a bounded time until a journal has these results of [`settlement`].
 pub(super) async fn until_journaled(context: &Context, mut settlements: Vec<(u64, PaymentHash)>) {
+    // No check releases an internal payment. Without this wait, callers that repeat their read would spin.
+    let is_internal = |(_, hash): &mut (u64, PaymentHash)| {
+        context.read(|state| state.invoice(hash).is_some_and(Invoice::is_paid_internally))
+    };
+    let internal: Vec<_> = settlements.extract_if(.., is_internal).collect();
+    let _ = timeout(CHECK_MAX, until_final(context, &internal)).await;
     settlements.retain(|(index, _)| !context.copy_checks.is_released(*index));
     let Some(highest) = settlements.iter().map(|(index, _)| *index).max() else { return };
     let Some(links) = context.running_links.get().cloned() else { return };
@@ -87,18 +93,19 @@ pub(super) async fn until_journaled(context: &Context, mut settlements: Vec<(u64
     };
     // The check outlives this caller, because others wait for it too.
     let released = task::spawn(Arc::clone(&context.copy_checks).release(highest, check.boxed()));
-    let mut applied = context.consensus.state().watch();
-    let all_final = async {
-        for (_, hash) in &settlements {
-            while context.read(|state| state.invoice(hash).and_then(settlement)).is_some()
-                && applied.changed().await.is_ok()
-            {}
-        }
-    };
     tokio::select! {
         biased;
         _ = released => {}
-        () = all_final => {}
+        () = until_final(context, &settlements) => {}
+    }
+}
+
+async fn until_final(context: &Context, settlements: &[(u64, PaymentHash)]) {
+    let mut applied = context.consensus.state().watch();
+    for (_, hash) in settlements {
+        while context.read(|state| state.invoice(hash).and_then(settlement)).is_some()
+            && applied.changed().await.is_ok()
+        {}
     }
 }
 
