@@ -29,7 +29,6 @@ mod writer;
 
 pub use crate::log_chunk::LogChunk;
 #[doc(hidden)]
-pub use books::MAY_LACK_INTERNAL;
 #[doc(hidden)]
 pub use books::OVERLAP_MS;
 pub use books::RecoveredBooks;

@@ -13,11 +13,6 @@ use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The cause of the gap of a cluster with internal payments whose Raft log was not replayed to its end.
-#[doc(hidden)]
-pub const MAY_LACK_INTERNAL: &str = "internal payments may be missing, because only a whole copy of the Raft log has them: \
-                                     check the applications' payments to each other by hand";
-
 /// The merged receipt of each payment hash.
 pub(super) const RECEIPTS: Map = Map::new("receipts");
 

@@ -1,6 +1,5 @@
 //! Applies the merged receipts to a backup's state and archive, and starts a new generation.
 
-use super::books::MAY_LACK_INTERNAL;
 use super::books::{RECEIPTS, RecoveredBooks};
 use super::branches::ABANDONED_BRANCH;
 use super::replay::REPLAYED;
@@ -9,6 +8,7 @@ use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
 use crate::machine::model::{Event, EventKind, Invoice, InvoiceState, InvoiceTerms};
 use crate::machine::receipt::{Receipt, RecordOrigin};
+use crate::machine::recovery::MAY_LACK_INTERNAL;
 use crate::machine::recovery::{InvoiceNumbers, NUMBERS_PER_MS, RestoreGap, RestoreMark};
 use crate::machine::{NewRecord, State};
 use crate::mutant::{Mutant, planted};

@@ -443,3 +443,14 @@ fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {
     let state = State::decode_snapshot(&bytes).unwrap();
     assert!(state.encode_snapshot() == bytes && state.awaits_check(&node(1)) && state.has_gap_at(&node(2)));
 }
+
+#[test]
+fn missing_internal_payments_refuse_earlier_invoices_and_revive_no_hold_invoice() {
+    let mut world = raised(2);
+    world.run(mux_raft::machine::internal::InternalCommand::SetEnabled(true).into());
+    let (mut world, _) = Restore::backup_of(&world).run();
+    assert_eq!((world.state.restore_gaps().len(), world.state.has_gap_at(&node(1))), (1, false));
+    assert_ne!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
+    let held = world.propose(1, on_chain(of_kind(InvoiceKind::Hold, whole_htlc(2, 2))));
+    assert_ne!(held, HtlcReply::Held);
+}

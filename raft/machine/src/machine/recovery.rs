@@ -123,6 +123,19 @@ pub struct RestoreGap {
     pub cause: String,
 }
 
+/// The cause of the gap of a cluster with internal payments whose Raft log was not replayed to its end. It is stored, and
+/// identifies that gap.
+#[doc(hidden)]
+pub const MAY_LACK_INTERNAL: &str = "internal payments may be missing, because only a whole copy of the Raft log has them: \
+                                     check the applications' payments to each other by hand";
+
+impl RestoreGap {
+    /// Returns whether this node may have accepted or settled HTLCs without a record.
+    fn is_at(&self, node: &NodePubkey) -> bool {
+        self.node.is_none_or(|known| known == *node) && self.cause != MAY_LACK_INTERNAL
+    }
+}
+
 /// An incoming HTLC that a front node lists as pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingHtlc {
@@ -229,7 +242,7 @@ impl Recovery {
     }
 
     fn has_gap_at(&self, node: &NodePubkey) -> bool {
-        self.gaps.iter().any(|gap| gap.node.is_none_or(|known| known == *node))
+        self.gaps.iter().any(|gap| gap.is_at(node))
     }
 
     fn awaits_check(&self, node: &NodePubkey) -> bool {

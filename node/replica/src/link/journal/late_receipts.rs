@@ -7,12 +7,14 @@ use super::{JournalError, ReceiptSource};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use mux_proto::mux::proxy::v1::{AppendLogRequest, JournalGap, JournalStatus, journal_gap::Kind};
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
-use mux_raft::backup::{ABANDONED_BRANCH, MAY_LACK_INTERNAL, OVERLAP_MS};
+use mux_raft::backup::{ABANDONED_BRANCH, OVERLAP_MS};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::history::Head;
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::machine::receipt::{JournalRecord, Receipt, RecordOrigin};
-use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand, RestoreGap};
+use mux_raft::machine::recovery::{
+    MAY_LACK_INTERNAL, PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand, RestoreGap,
+};
 use mux_raft::machine::{ArchiveUnreadable, Command, State, level};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::NodePubkey;

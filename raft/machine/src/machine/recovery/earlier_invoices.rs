@@ -8,6 +8,7 @@
 //! * An invoice with an *unexplained* HTLC can be paid only by that HTLC.
 //! * An invoice that a fenced cluster could still settle at a front node waits until that node's journal is read.
 
+use super::MAY_LACK_INTERNAL;
 use super::Recovery;
 use crate::invariants;
 use crate::machine::command::ProposedHtlc;
@@ -37,10 +38,7 @@ pub(in crate::machine) enum Admission {
 impl Recovery {
     /// Returns whether an HTLC from one of this node's gaps can still be pending.
     fn has_recent_gap_at(&self, time_ms: LogTimeMs, node: &NodePubkey) -> bool {
-        self.gaps.iter().any(|gap| {
-            gap.node.is_none_or(|known| known == *node)
-                && time_ms < gap.to_ms.saturating_add(HTLC_LIFETIME_MS)
-        })
+        self.gaps.iter().any(|gap| gap.is_at(node) && time_ms < gap.to_ms.saturating_add(HTLC_LIFETIME_MS))
     }
 
     /// Returns the generation that issued an invoice, if it is known to be this one or an ancestor.
@@ -135,7 +133,8 @@ impl ReceivingHandler<'_> {
         if self.recovery.awaits_check(&key.node) || self.awaits_fenced_settle(*hash) {
             return Admission::Wait;
         }
-        let has_gap = self.recovery.has_gap_at(&key.node);
+        let has_gap = self.recovery.has_gap_at(&key.node)
+            || self.recovery.gaps.iter().any(|gap| gap.cause == MAY_LACK_INTERNAL);
         // LND does not list the HTLCs of a closed channel.
         let is_pending = self.recovery.pending.get(hash).is_some_and(|keys| keys.contains_key(key))
             || (is_on_chain(proposed) && self.recovery.has_recent_gap_at(self.core.time_ms, &key.node));
