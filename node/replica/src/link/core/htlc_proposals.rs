@@ -79,7 +79,7 @@ impl LinkCore {
         }
     }
 
-    pub(super) fn htlc_batches(&self) -> usize {
+    fn htlc_batches(&self) -> usize {
         self.proposals.values().filter(|pending| matches!(pending, PendingProposal::Htlcs { .. })).count()
     }
 

@@ -10,7 +10,12 @@ use std::collections::BTreeSet;
 impl LinkCore {
     /// Panics if an invariant is broken.
     pub(super) fn check_invariants(&self) {
-        assert!(self.htlc_batches() <= HTLC_BATCHES_MAX, "the proposals of HTLCs are bounded");
+        // A rescue reports on-chain HTLCs on its own timer, in proposals that wait for no decision.
+        let is_batch = |pending: &&PendingProposal| matches!(pending, PendingProposal::Htlcs { htlcs, .. } if !htlcs.is_empty());
+        assert!(
+            self.proposals.values().filter(is_batch).count() <= HTLC_BATCHES_MAX,
+            "the proposals of HTLCs are bounded"
+        );
         for htlc in self.finals.in_flight() {
             let has_it = |pending: &PendingProposal| matches!(pending, PendingProposal::Finals { htlcs, .. } if htlcs.contains(htlc));
             assert!(self.proposals.values().any(has_it), "a resolution in flight has a proposal: {htlc:?}");
