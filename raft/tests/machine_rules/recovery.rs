@@ -448,7 +448,8 @@ fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {
 fn missing_internal_payments_refuse_earlier_invoices_and_revive_no_hold_invoice() {
     let mut world = raised(2);
     world.run(mux_raft::machine::internal::InternalCommand::SetEnabled(true).into());
-    let (mut world, _) = Restore::backup_of(&world).run();
+    let takeover = Some(Takeover { payers: [node(2)].into(), ..Takeover::default() });
+    let (mut world, _) = Restore { takeover, ..Restore::backup_of(&world) }.run();
     assert_eq!((world.state.restore_gaps().len(), world.state.has_gap_at(&node(1))), (1, false));
     assert_ne!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     let held = world.propose(1, on_chain(of_kind(InvoiceKind::Hold, whole_htlc(2, 2))));
