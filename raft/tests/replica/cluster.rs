@@ -179,7 +179,7 @@ impl Cluster {
         }
     }
 
-    /// Starts replicas 1..=count.
+    /// Starts replicas 1..=count, and waits until each may vote.
     pub(crate) async fn start(count: u64) -> Self {
         Self::start_with(count, |_| {}).await
     }
@@ -188,7 +188,15 @@ impl Cluster {
         let mut cluster = Self::prepare(count);
         cluster.configure(change);
         cluster.start_all().await;
+        cluster.all_caught_up().await;
         cluster
+    }
+
+    /// Waits until every replica has caught up once. An initial member that missed the bootstrap does not vote before that.
+    async fn all_caught_up(&self) {
+        let end = self.status(self.leader().await).last_log_index;
+        eventually("all have caught up", || self.running.keys().all(|id| self.status(*id).applied >= end))
+            .await;
     }
 
     /// Starts replicas 1..=founders as the initial members, and prepares the rest up to `count` for joining later.
@@ -196,6 +204,7 @@ impl Cluster {
         let mut cluster = Self::prepare(count);
         cluster.configure(|config| config.initial_members.retain(|id, _| *id <= founders));
         cluster.start_each(1..=founders).await;
+        cluster.all_caught_up().await;
         cluster
     }
 
