@@ -18,8 +18,9 @@ use mux_proto::mux::v1::{
     AddApplicationRequest, AddInvoiceRequest, ConfirmBackupRequest, InvoiceState, ReconcilePaymentsRequest,
     Settings,
 };
+use mux_raft::machine::recovery::{MAY_LACK_INTERNAL, RestoreGap};
 use mux_raft::network::PeerChannel;
-use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
+use mux_raft::types::{LogTimeMs, NodePubkey, PaymentHash, PaymentSecret, Preimage};
 use muxd::macaroon::{Bakery, Macaroon};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -46,7 +47,7 @@ pub(super) struct OwnOrder {
     /// a stateless one.
     pub(super) requests: [String; 2],
     /// The preimage of a hold invoice.
-    preimage: Option<Preimage>,
+    pub(super) preimage: Option<Preimage>,
     /// Whether the payee cancels the invoice at some time.
     pub(super) cancels: bool,
     /// Whether the payee has seen its hold invoice as ACCEPTED.
@@ -64,6 +65,8 @@ pub(super) struct OwnState {
     /// The application that takes the hashes of stateless invoices. Only disaster runs have it, because in others the
     /// checks could not tell a displaced hold invoice from one that has reached its deadline.
     pub(super) squatter: Option<Macaroon>,
+    /// The gaps that restores have reported at front nodes, each with its end.
+    pub(super) node_gaps: Vec<(NodePubkey, LogTimeMs)>,
     is_enabled: bool,
     /// The number of orders that are running, and of their outside payers.
     running: usize,
@@ -99,6 +102,7 @@ impl OwnPayments {
             rng,
             orders: BTreeMap::new(),
             squatter: None,
+            node_gaps: Vec::new(),
             is_enabled: false,
             running: 0,
             paying_outside: 0,
@@ -280,7 +284,9 @@ impl OwnPayments {
     }
 
     /// Forgets what a restore may undo: without a gap, that is only a cancellation, and the index of an unpaid payment.
-    pub fn note_restore(&self, has_gap: bool) {
+    pub fn note_restore(&self, gaps: &[RestoreGap]) {
+        let has_gap = gaps.iter().any(|gap| gap.cause == MAY_LACK_INTERNAL);
+        self.state.lock().node_gaps.extend(gaps.iter().filter_map(|gap| Some((gap.node?, gap.to_ms))));
         for order in self.state.lock().orders.values_mut() {
             (order.is_canceled, order.is_in_gap) = (false, order.is_in_gap || has_gap);
         }

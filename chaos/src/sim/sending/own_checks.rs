@@ -22,9 +22,18 @@ impl OwnPayments {
     pub fn check(&self, cell: &StateCell, lnds: &[LndHost], mut payouts: Vec<Payout>) -> Vec<String> {
         let (orders, mut history) = (self.state.lock().orders.clone(), self.sending.history());
         let (paid, coverage, mut problems) = (self.paid(cell), &self.sending.coverage, Vec::new());
-        let htlcs = lnds.iter().filter_map(LndHost::running).flat_map(|node| node.ledger().htlcs);
-        let paid_outside: BTreeSet<_> =
-            htlcs.filter(|htlc| htlc.node_paid).map(|htlc| htlc.payment_hash).collect();
+        let (mut paid_outside, mut added_in_gap) = (BTreeSet::new(), BTreeSet::new());
+        let node_gaps = self.state.lock().node_gaps.clone();
+        for lnd in lnds {
+            for htlc in
+                lnd.running().into_iter().flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.node_paid)
+            {
+                if node_gaps.iter().any(|(node, to_ms)| *node == lnd.node() && htlc.added_unix_ms <= *to_ms) {
+                    added_in_gap.insert(htlc.payment_hash.clone());
+                }
+                paid_outside.insert(htlc.payment_hash);
+            }
+        }
         for (hash, order) in &orders {
             let payment = paid.iter().find(|payment| payment.hash == *hash);
             let reports = history.reports.iter().filter(|report| report.hash == *hash);
@@ -32,7 +41,12 @@ impl OwnPayments {
             let indexes: BTreeSet<_> =
                 reported.map(|report| report.index).chain(payment.map(|one| one.index)).collect();
             let is_paid_outside = paid_outside.contains(&hash.0[..]);
-            if indexes.len() + usize::from(is_paid_outside) > 1 {
+            // Without a record of either payment, a hold invoice's pending HTLC may be one that its payee has paid out for.
+            let is_revived = order.preimage.is_some()
+                && order.is_in_gap
+                && payment.is_none()
+                && added_in_gap.contains(&hash.0[..]);
+            if indexes.len() + usize::from(is_paid_outside && !is_revived) > 1 {
                 problems.push(format!(
                     "{hash} was paid twice: by the payments {indexes:?}, and outside: {is_paid_outside}"
                 ));

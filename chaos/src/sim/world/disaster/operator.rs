@@ -87,9 +87,7 @@ impl Disaster {
         let (recovered, gaps) = self.restore_disk(&backup.path, options)?;
         if let Some(own) = &self.own {
             self.faults.may_lack_internal |= replay != ReplayLimit::NONE || self.old.copied.is_none();
-            own.note_restore(
-                gaps.iter().any(|gap| gap.cause.starts_with("internal payments may be missing")),
-            );
+            own.note_restore(&gaps);
         }
         self.check_replay(&recovered, replay == ReplayLimit::NONE)?;
         self.expect_old_majority(&recovered);
