@@ -27,6 +27,7 @@
 //! * `level12` (0.8.0): recovery from receipts. `machine_rules/recovery.rs` reads `receipts.bin` and `recovered.bin`.
 //! * `level13` (0.9.0): tagged extensions, the definition and the ledger. The last entries of `replica.bin` are only in
 //!   `log/ahead`.
+//! * `level14` (0.10.0): term ids, the wider margin, and internal payments.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with
@@ -44,6 +45,8 @@ mod applications;
 mod cluster;
 #[path = "log_fixtures/files.rs"]
 mod files;
+#[path = "log_fixtures/internal.rs"]
+mod internal;
 #[path = "log_fixtures/sending.rs"]
 mod sending;
 #[path = "machine_properties/state_view.rs"]
@@ -76,7 +79,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The feature levels that have fixtures.
-const LEVELS: [u16; 13] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13];
+const LEVELS: [u16; 14] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14];
 /// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 
@@ -218,7 +221,6 @@ fn current_commands() -> Vec<Command> {
         Command::DiskSpace(mux_raft::machine::disk_space::DiskSpaceCommand::Measured(Default::default())),
         Command::Clock(mux_raft::machine::clock::ClockCommand::Confirm { date_ms: 1 }),
         Command::WidenMargin,
-        mux_raft::machine::internal::InternalCommand::SetEnabled(false).into(),
     ]
 }
 

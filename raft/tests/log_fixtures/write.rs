@@ -4,6 +4,7 @@ use crate::actions::ScenarioStep;
 use crate::applications::commands_of_applications;
 use crate::cluster::Cluster;
 use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
+use crate::internal::commands_of_internal_payments;
 use crate::sending::commands_of_sending;
 use crate::state_view::StateView;
 use crate::{
@@ -11,6 +12,8 @@ use crate::{
 };
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, ProposedHtlc};
+use mux_raft::machine::extension::CommandExtension;
+use mux_raft::machine::history::TermId;
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
 use mux_raft::machine::parts::CustomRecords;
 use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand, TlsIssuers};
@@ -83,6 +86,8 @@ pub(crate) fn history() -> FixtureReplayer {
         commands_of_recovery(),
         commands_of_applications(&machine.state),
         commands_of_definition(),
+        commands_of_internal_payments(&machine.state),
+        vec![tick_with_term_id()],
     ];
     for command in later.concat() {
         // Append the command twice, because `append` gives some entries an earlier request id, and those are not
@@ -93,6 +98,12 @@ pub(crate) fn history() -> FixtureReplayer {
     let end = machine.mark();
     machine.marks.push(end);
     machine
+}
+
+fn tick_with_term_id() -> Command {
+    let mut extension = CommandExtension::default();
+    extension.term_id = Some(TermId(14));
+    Command::Tick.with_extension(extension)
 }
 
 fn commands_of_recovery() -> Vec<Command> {
@@ -141,6 +152,7 @@ fn commands_of_definition() -> Vec<Command> {
         DefinitionCommand::Join(Box::new(join)),
         DefinitionCommand::SetTerms { node, terms: terms(false, [2; 32]), replaces: [1; 32] },
         DefinitionCommand::SetCredentialKey(KeyPhase { number: 1, fingerprint: [4; 16], overlaps: true }),
+        DefinitionCommand::SetLeft { node: support::node(1), has_left: true },
     ];
     commands.map(Command::from).into()
 }
