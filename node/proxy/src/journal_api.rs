@@ -165,7 +165,11 @@ impl RecoveryService for JournalApi {
     ) -> Result<Response<AwaitLogResponse>, Status> {
         let (journals, (caller, request)) = (self.journals()?, self.authorize(request).await?);
         self.slot.fence.admit(caller)?;
-        let is_stored = journals.log.await_entry(caller, Some(request.index)).await?;
+        let is_stored = if request.keeps_waiting {
+            journals.log.has_entry(caller, request.index).await
+        } else {
+            journals.log.await_entry(caller, Some(request.index)).await?
+        };
         Ok(Response::new(AwaitLogResponse { is_stored }))
     }
 

@@ -411,6 +411,9 @@ pub struct AppendLogRequest {
 pub struct AwaitLogRequest {
     #[prost(uint64, tag = "1")]
     pub index: u64,
+    /// The caller does not go ahead until some copy has the entry, so no gap is recorded. A proxy before 0.10.0 records one.
+    #[prost(bool, tag = "2")]
+    pub keeps_waiting: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLogResponse {

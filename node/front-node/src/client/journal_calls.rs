@@ -76,10 +76,20 @@ impl LndClient {
             .await
     }
 
-    /// Waits briefly for the copy of the Raft log, and returns whether it has an entry.
+    /// Waits briefly for the copy of the Raft log, and returns whether it has an entry. If not, the proxy records a gap.
     pub async fn await_log(&self, index: u64) -> Result<bool, LndError> {
+        self.call_await_log(AwaitLogRequest { index, keeps_waiting: false }).await
+    }
+
+    /// Like [`Self::await_log`] without the gap, for a caller that does not go ahead until some copy has the entry.
+    #[doc(hidden)]
+    pub async fn has_log_entry(&self, index: u64) -> Result<bool, LndError> {
+        self.call_await_log(AwaitLogRequest { index, keeps_waiting: true }).await
+    }
+
+    async fn call_await_log(&self, request: AwaitLogRequest) -> Result<bool, LndError> {
         let mut client = RecoveryServiceClient::new(self.authorized());
-        Ok(self.once("AwaitLog", Box::pin(client.await_log(AwaitLogRequest { index }))).await?.is_stored)
+        Ok(self.once("AwaitLog", Box::pin(client.await_log(request))).await?.is_stored)
     }
 
     /// Starts reading the copy of the Raft log from a log time on.

@@ -55,23 +55,27 @@ impl LogCopy {
         Ok(status)
     }
 
+    /// Waits briefly until the caller's entry is synced, and returns whether it is.
+    pub(crate) async fn has_entry(&self, caller: Option<Generation>, index: u64) -> bool {
+        let mut stored = self.stored.subscribe();
+        let may_come = stored.borrow().is_some_and(|(writer, last_index, at)| {
+            writer == caller && (last_index >= index || at.elapsed() < WRITER_TIMEOUT)
+        });
+        let has_entry =
+            |last: &Option<_>| last.is_some_and(|(writer, at, _)| writer == caller && at >= index);
+        may_come && timeout(WAIT_MAX, stored.wait_for(has_entry)).await.is_ok()
+    }
+
     /// Waits until the caller's entry is synced, or else until a gap is recorded. Returns whether it is synced.
     pub(crate) async fn await_entry(
         &self,
         caller: Option<Generation>,
         index: Option<u64>,
     ) -> Result<bool, Status> {
-        let mut stored = self.stored.subscribe();
-        let last = *stored.borrow();
-        if let (Some(index), Some((writer, last_index, at))) = (index, last)
-            && writer == caller
-            && (last_index >= index || at.elapsed() < WRITER_TIMEOUT)
+        if let Some(index) = index
+            && self.has_entry(caller, index).await
         {
-            let has_entry =
-                |last: &Option<_>| last.is_some_and(|(writer, at, _)| writer == caller && at >= index);
-            if timeout(WAIT_MAX, stored.wait_for(has_entry)).await.is_ok() {
-                return Ok(true);
-            }
+            return Ok(true);
         }
         let (recorded, is_recorded) = oneshot::channel();
         self.journal.settle(None, None, move || recorded.send(()).unwrap_or_default());

@@ -167,3 +167,13 @@ async fn a_decision_shares_the_sync_of_its_receipt_survives_a_power_cut_and_reac
     let stored = format!("4d55584a44454301080110021a20{}20042805", "03".repeat(32));
     assert_eq!(hex::encode(segment::record_of(&decision).ciphertext), stored);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_log_entry_is_a_gap_only_if_the_caller_goes_ahead_without_it() {
+    let (this, _disk) = TestJournal::in_use(Limits::default()).await;
+    let copy = LogCopy::new(Arc::clone(&this.journal));
+    assert!(!copy.has_entry(None, 1).await);
+    assert_eq!(this.gaps().await, []);
+    assert!(!copy.await_entry(None, Some(1)).await.unwrap());
+    assert_eq!(this.gaps().await.len(), 1);
+}

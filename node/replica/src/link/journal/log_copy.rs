@@ -62,7 +62,8 @@ pub async fn is_copied(views: impl Iterator<Item = FrontNodeView>, entry: LogInd
     let has_copy =
         |view: &FrontNodeView| matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
     // A dropped call would reset its stream, and many resets close the connection that carries the HTLCs.
-    let ask = |client: LndClient| task::spawn(async move { client.await_log(entry).await.unwrap_or(false) });
+    let ask =
+        |client: LndClient| task::spawn(async move { client.has_log_entry(entry).await.unwrap_or(false) });
     let calls: FuturesUnordered<_> = views.filter(has_copy).filter_map(|view| view.client).map(ask).collect();
     calls.any(|is_stored| std::future::ready(matches!(is_stored, Ok(true)))).await
 }
