@@ -20,7 +20,7 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::machine::recovery::{MAY_LACK_INTERNAL, RestoreGap};
 use mux_raft::network::PeerChannel;
-use mux_raft::types::{LogTimeMs, NodePubkey, PaymentHash, PaymentSecret, Preimage};
+use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 use muxd::macaroon::{Bakery, Macaroon};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -47,7 +47,7 @@ pub(super) struct OwnOrder {
     /// a stateless one.
     pub(super) requests: [String; 2],
     /// The preimage of a hold invoice.
-    pub(super) preimage: Option<Preimage>,
+    preimage: Option<Preimage>,
     /// Whether the payee cancels the invoice at some time.
     pub(super) cancels: bool,
     /// Whether the payee has seen its hold invoice as ACCEPTED.
@@ -65,8 +65,8 @@ pub(super) struct OwnState {
     /// The application that takes the hashes of stateless invoices. Only disaster runs have it, because in others the
     /// checks could not tell a displaced hold invoice from one that has reached its deadline.
     pub(super) squatter: Option<Macaroon>,
-    /// The gaps that restores have reported at front nodes, each with its end.
-    pub(super) node_gaps: Vec<(NodePubkey, LogTimeMs)>,
+    /// The times of the restores that may lack internal payments.
+    pub(super) gap_ends_ms: Vec<u64>,
     is_enabled: bool,
     /// The number of orders that are running, and of their outside payers.
     running: usize,
@@ -102,7 +102,7 @@ impl OwnPayments {
             rng,
             orders: BTreeMap::new(),
             squatter: None,
-            node_gaps: Vec::new(),
+            gap_ends_ms: Vec::new(),
             is_enabled: false,
             running: 0,
             paying_outside: 0,
@@ -285,8 +285,9 @@ impl OwnPayments {
 
     /// Forgets what a restore may undo: without a gap, that is only a cancellation, and the index of an unpaid payment.
     pub fn note_restore(&self, gaps: &[RestoreGap]) {
-        let has_gap = gaps.iter().any(|gap| gap.cause == MAY_LACK_INTERNAL);
-        self.state.lock().node_gaps.extend(gaps.iter().filter_map(|gap| Some((gap.node?, gap.to_ms))));
+        let end_ms = gaps.iter().find(|gap| gap.cause == MAY_LACK_INTERNAL).map(|gap| gap.to_ms);
+        let has_gap = end_ms.is_some();
+        self.state.lock().gap_ends_ms.extend(end_ms);
         for order in self.state.lock().orders.values_mut() {
             (order.is_canceled, order.is_in_gap) = (false, order.is_in_gap || has_gap);
         }

@@ -3,6 +3,7 @@
 use super::own::{AMOUNT_MSAT, OwnOrder, OwnPayments};
 use crate::check::sending::{Payout, ReportedStatus};
 use crate::sim::{coverage::Condition, lnd::LndHost};
+use mux_proto::lndsim::v1::HtlcEntry;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::model::{InvoiceKind, InvoiceState};
 use mux_raft::machine::sending::OutgoingPayment;
@@ -22,30 +23,25 @@ impl OwnPayments {
     pub fn check(&self, cell: &StateCell, lnds: &[LndHost], mut payouts: Vec<Payout>) -> Vec<String> {
         let (orders, mut history) = (self.state.lock().orders.clone(), self.sending.history());
         let (paid, coverage, mut problems) = (self.paid(cell), &self.sending.coverage, Vec::new());
-        let (mut paid_outside, mut added_in_gap) = (BTreeSet::new(), BTreeSet::new());
-        let node_gaps = self.state.lock().node_gaps.clone();
-        for lnd in lnds {
-            for htlc in
-                lnd.running().into_iter().flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.node_paid)
-            {
-                if node_gaps.iter().any(|(node, to_ms)| *node == lnd.node() && htlc.added_unix_ms <= *to_ms) {
-                    added_in_gap.insert(htlc.payment_hash.clone());
-                }
-                paid_outside.insert(htlc.payment_hash);
-            }
-        }
+        let htlcs = lnds.iter().filter_map(LndHost::running).flat_map(|node| node.ledger().htlcs);
+        let paid_outside: Vec<_> = htlcs.filter(|htlc| htlc.node_paid).collect();
         for (hash, order) in &orders {
             let payment = paid.iter().find(|payment| payment.hash == *hash);
             let reports = history.reports.iter().filter(|report| report.hash == *hash);
             let reported = reports.filter(|report| matches!(report.answer, ReportedStatus::Succeeded(..)));
             let indexes: BTreeSet<_> =
                 reported.map(|report| report.index).chain(payment.map(|one| one.index)).collect();
-            let is_paid_outside = paid_outside.contains(&hash.0[..]);
-            // Without a record of either payment, a hold invoice's pending HTLC may be one that its payee has paid out for.
-            let is_revived = order.preimage.is_some()
-                && order.is_in_gap
-                && payment.is_none()
-                && added_in_gap.contains(&hash.0[..]);
+            let outside: Vec<_> =
+                paid_outside.iter().filter(|htlc| htlc.payment_hash == hash.0[..]).collect();
+            let is_paid_outside = !outside.is_empty();
+            // A restore that lacks the internal payment must accept a hold invoice's pending HTLCs: its payee may have paid out.
+            let is_revived = payment.is_none()
+                && outside.iter().all(|htlc| self.was_pending_in_gap(htlc))
+                && cell
+                    .find_invoice(hash)
+                    .ok()
+                    .flatten()
+                    .is_none_or(|found| found.invoice.terms.kind == InvoiceKind::Hold);
             if indexes.len() + usize::from(is_paid_outside && !is_revived) > 1 {
                 problems.push(format!(
                     "{hash} was paid twice: by the payments {indexes:?}, and outside: {is_paid_outside}"
@@ -71,6 +67,13 @@ impl OwnPayments {
         history.reports.retain(|report| orders.get(&report.hash).is_none_or(|order| !order.is_in_gap));
         let problems = problems.into_iter().chain(history.check(&payouts));
         problems.map(|problem| format!("internal: {problem}")).collect()
+    }
+
+    /// Returns whether a restore with a gap found this HTLC without a SETTLE.
+    fn was_pending_in_gap(&self, htlc: &HtlcEntry) -> bool {
+        let settles = htlc.answers.iter().filter(|answer| answer.action == "SETTLE");
+        let pending = htlc.added_unix_ms..settles.map(|answer| answer.unix_ms).min().unwrap_or(0);
+        self.state.lock().gap_ends_ms.iter().any(|end_ms| pending.contains(end_ms))
     }
 
     fn check_payee(
