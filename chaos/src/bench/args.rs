@@ -50,8 +50,7 @@ pub struct BenchOptions {
     /// Make `restart` alternate between killing and pausing the replicas instead of shutting them down gracefully.
     #[arg(long, global = true)]
     pub abruptly: bool,
-    /// Run the replicas with this muxd binary, for example another version, instead of the built-in one. In `real-lnd`
-    /// and `receipts`, it also runs the proxies.
+    /// Run the replicas and proxies with this muxd binary, for example another version, instead of the built-in one.
     #[arg(long, global = true, value_name = "PROGRAM")]
     pub muxd: Option<PathBuf>,
     /// In `receipts`, encrypt the backup to this identity file. Needs `age` on the PATH, and --muxd to decrypt.

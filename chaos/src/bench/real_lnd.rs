@@ -1,8 +1,9 @@
-//! Compares payments to real LND nodes' own invoices with payments to a cluster behind the same nodes.
+//! Compares payments to real LND nodes' own invoices with payments to a trivial interceptor and to a cluster behind the same nodes.
 
 mod cores;
 mod deployment;
 mod figures;
+mod interceptor;
 mod meter;
 mod network;
 
@@ -15,6 +16,7 @@ use cores::SeparateCores;
 use deployment::Deployment;
 use figures::{Figures, ratios, summarize};
 use futures::{StreamExt as _, TryStreamExt as _};
+use interceptor::TrivialInterceptor;
 use meter::{Usage, increase};
 use mux_testbed::real::LND_0_21;
 use network::{AMOUNT_SAT, CHANNELS, Network, PAYMENTS_MAX, Payment};
@@ -25,6 +27,9 @@ const WINDOW: usize = 48;
 
 /// The HTLC slots of one channel, in which all payments in flight can end up.
 const WINDOW_MAX: usize = 483;
+
+/// Plain LND, the trivial interceptor and the cluster.
+const SET_UPS: usize = 3;
 
 /// Number of payments before the measured ones.
 const WARM_UP: usize = 8 * CHANNELS;
@@ -44,6 +49,8 @@ pub struct RealLndResults {
     pub cluster: BTreeMap<Figure, FigureSummary>,
     /// The cluster's figures divided by those of plain LND in the same round.
     pub ratios: BTreeMap<Figure, FigureSummary>,
+    /// The same ratios for an interceptor that settles at once.
+    pub interceptor_ratios: BTreeMap<Figure, FigureSummary>,
 }
 
 impl RealLndResults {
@@ -82,7 +89,7 @@ impl Plan {
         let window = options.window.unwrap_or(WINDOW);
         ensure!((1..=WINDOW_MAX).contains(&window), "--window must be between 1 and {WINDOW_MAX}");
         ensure!(
-            rounds.saturating_mul(2 * (WARM_UP + payments + samples)) <= PAYMENTS_MAX,
+            rounds.saturating_mul(SET_UPS * (WARM_UP + payments + samples)) <= PAYMENTS_MAX,
             "the channels can carry {PAYMENTS_MAX} payments in all: lower --rounds, --payments or --samples"
         );
         Ok(Self { rounds, payments, window, samples })
@@ -99,31 +106,50 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     ensure!(!dir.exists(), "{} already exists: choose another --dir", dir.display());
     progress.say(format!("real-lnd: starting five nodes of {}, and opening channels.", lnd.display()));
     let network = Box::pin(Network::start(&dir)).await?;
-    let (mut plain, mut cluster) = (Vec::new(), Vec::new());
+    let (mut plain, mut intercepted, mut cluster) = (Vec::new(), Vec::new(), Vec::new());
     for round in 1..=plan.rounds {
         // LND's databases grow, so the set-ups take turns at going first.
-        for has_cluster in if round % 2 == 1 { [false, true] } else { [true, false] } {
-            let run = Run { plan, round, network: &network, deployment: None, progress };
-            if has_cluster {
-                let deployment =
-                    Box::pin(Deployment::start(options, &network, separate_cores.as_ref(), round)).await?;
-                cluster.push(Box::pin(Run { deployment: Some(&deployment), ..run }.measure()).await?);
-                deployment.stop().await?;
-            } else {
-                plain.push(Box::pin(run.measure()).await?);
+        for set_up in (round - 1..).take(SET_UPS) {
+            let run = Run { plan, round, network: &network, payee: Payee::FrontNodes, progress };
+            match set_up % SET_UPS {
+                0 => plain.push(Box::pin(run.measure()).await?),
+                1 => {
+                    let interceptor = TrivialInterceptor::new(&network)?;
+                    let run = Run { payee: Payee::Interceptor(&interceptor), ..run };
+                    intercepted.push(interceptor.serve(Box::pin(run.measure())).await?);
+                }
+                _ => {
+                    let deployment =
+                        Box::pin(Deployment::start(options, &network, separate_cores.as_ref(), round))
+                            .await?;
+                    cluster
+                        .push(Box::pin(Run { payee: Payee::Cluster(&deployment), ..run }.measure()).await?);
+                    deployment.stop().await?;
+                }
             }
         }
     }
     let lnd_version = network.fronts[0].info().await?.version;
-    let ratios = summarize(&ratios(&plain, &cluster));
     Ok(RealLndResults {
         lnd_version,
         plan,
         separate_cores,
         plain: summarize(&plain),
         cluster: summarize(&cluster),
-        ratios,
+        ratios: summarize(&ratios(&plain, &cluster)),
+        interceptor_ratios: summarize(&ratios(&plain, &intercepted)),
     })
+}
+
+/// The issuer of a set-up's invoices.
+#[derive(Clone, Copy, derive_more::Display)]
+enum Payee<'a> {
+    #[display("plain LND")]
+    FrontNodes,
+    #[display("trivial interceptor")]
+    Interceptor(&'a TrivialInterceptor),
+    #[display("cluster")]
+    Cluster(&'a Deployment),
 }
 
 /// One set-up in one round.
@@ -131,16 +157,14 @@ struct Run<'a> {
     plan: Plan,
     round: usize,
     network: &'a Network,
-    /// `None` for plain LND.
-    deployment: Option<&'a Deployment>,
+    payee: Payee<'a>,
     progress: &'a ProgressLog,
 }
 
 impl Run<'_> {
     async fn measure(self) -> Result<Figures> {
-        let replica = self.deployment.map(|deployment| &deployment.clients[0]);
         let total = WARM_UP + self.plan.payments + self.plan.samples;
-        let mut payments = self.network.prepare(replica, total).await?;
+        let mut payments = self.network.prepare(self.payee, total).await?;
         let (single, loaded) = (payments.split_off(total - self.plan.samples), payments.split_off(WARM_UP));
         send(payments, self.plan.window).await?;
         self.wait_settled(WARM_UP).await?;
@@ -155,11 +179,11 @@ impl Run<'_> {
         // Serving metrics costs CPU time, so they are read outside the metered period.
         let counters = self.counters().await?;
         self.say(&format!("measuring {count} payments with {window} in flight"));
-        let (before, began) = (Usage::read(self.network, self.deployment)?, Instant::now());
+        let (before, began) = (Usage::read(self.network, self.deployment())?, Instant::now());
         send(payments, window).await?;
         let seconds = began.elapsed().as_secs_f64();
         self.wait_settled(WARM_UP + count).await?;
-        let mut figures = Usage::read(self.network, self.deployment)?.since(&before);
+        let mut figures = Usage::read(self.network, self.deployment())?.since(&before);
         figures.extend(increase(&counters, &self.counters().await?));
         figures.values_mut().for_each(|total| *total /= count as f64);
         figures.insert(Figure::PaymentsPerS, count as f64 / seconds);
@@ -175,7 +199,7 @@ impl Run<'_> {
         let p50_ms = Quantiles::of(send(payments, 1).await?).p50_ms;
         self.say(&format!("p50 {p50_ms:.1} ms"));
         if let Some(&syncs) = increase(&counters, &self.counters().await?).get(&Figure::JournalSyncs) {
-            if syncs == 0.0 && self.deployment.is_some_and(Deployment::runs_other_muxd) {
+            if syncs == 0.0 && self.deployment().is_some_and(Deployment::runs_other_muxd) {
                 self.say("this muxd writes no receipts");
             } else {
                 ensure!(syncs >= count as f64, "receipts are missing: {syncs} syncs for {count} payments");
@@ -184,20 +208,23 @@ impl Run<'_> {
         Ok(p50_ms)
     }
 
+    fn deployment(&self) -> Option<&Deployment> {
+        if let Payee::Cluster(deployment) = self.payee { Some(deployment) } else { None }
+    }
+
     async fn counters(&self) -> Result<Figures> {
-        let Some(deployment) = self.deployment else { return Ok(Figures::new()) };
+        let Some(deployment) = self.deployment() else { return Ok(Figures::new()) };
         deployment.counters().await
     }
 
     async fn wait_settled(&self, total: usize) -> Result<()> {
         self.network.wait_resolved().await?;
-        let Some(deployment) = self.deployment else { return Ok(()) };
+        let Some(deployment) = self.deployment() else { return Ok(()) };
         setup::settled_everywhere(&deployment.cluster, total as u64).await
     }
 
     fn say(&self, text: &str) {
-        let name = if self.deployment.is_some() { "cluster" } else { "plain LND" };
-        self.progress.say(format!("real-lnd: round {}, {name}: {text}.", self.round));
+        self.progress.say(format!("real-lnd: round {}, {}: {text}.", self.round, self.payee));
     }
 }
 

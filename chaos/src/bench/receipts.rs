@@ -9,7 +9,7 @@ use super::{
     throughput::LoadedCluster,
     usage::{CpuUsage, disk_bytes, peak_resident_bytes},
 };
-use crate::cluster::{Cluster, Executable, Process};
+use crate::cluster::{Cluster, Process};
 use crate::progress::ProgressLog;
 use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
@@ -99,7 +99,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let journal_bytes = disk_bytes(&cluster.dir().join("journals"));
 
     progress.say(format!("receipts: restoring {restored} payments."));
-    let (program, mut arguments) = (executable(options, &cluster)?, vec![OsString::from("__muxd")]);
+    let (program, mut arguments) = (cluster.options().proxy_executable(), vec![OsString::from("__muxd")]);
     let backup =
         options.identity.as_ref().map_or(Ok(backup.clone()), |identity| encrypt(&backup, identity))?;
     arguments.extend(cluster.restore_arguments(&backup, &[]).into_iter().map(Into::into));
@@ -114,7 +114,6 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     ensure!(restore.ended(setup::READY).await?.success(), "{}", std::fs::read_to_string(restore.log())?);
     cluster.restart_replica(0)?;
     setup::settled_everywhere(&cluster, restored).await?;
-    stop_proxies(&mut cluster).await?;
     Ok(ReceiptResults {
         runs,
         backed_up,
@@ -124,18 +123,6 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
         restore_s,
         restore_resident_bytes,
     })
-}
-
-/// Returns the executable of the proxies and the restore. A script removes `__muxd`, which only the test programs take.
-fn executable(options: &BenchOptions, cluster: &Cluster) -> Result<Executable> {
-    let Some(muxd) = &options.muxd else { return Ok(cluster.options().executable.clone()) };
-    let script = cluster.dir().join("muxd.sh");
-    if !script.exists() {
-        std::os::unix::fs::symlink(muxd.canonicalize()?, cluster.dir().join("muxd"))?;
-        std::fs::write(&script, "#!/bin/sh\nshift\nexec \"${0%.sh}\" \"$@\"\n")?;
-        std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-    }
-    Ok(Executable::at(script))
 }
 
 fn encrypt(backup: &Path, identity: &Path) -> Result<PathBuf> {
@@ -156,18 +143,7 @@ async fn compare(options: &BenchOptions, progress: &ProgressLog) -> Result<Vec<J
             runs.push(Box::pin(run(options, &mut clusters[usize::from(has_journals)], has_journals)).await?);
         }
     }
-    for cluster in &mut clusters {
-        stop_proxies(cluster).await?;
-    }
     Ok(runs)
-}
-
-/// The standby of a real `muxd` would outlive the benchmark.
-async fn stop_proxies(cluster: &mut Cluster) -> Result<()> {
-    for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
-        proxy.kill_all().await?;
-    }
-    Ok(())
 }
 
 async fn run(options: &BenchOptions, cluster: &mut Cluster, has_journals: bool) -> Result<JournalRun> {
@@ -187,11 +163,9 @@ async fn run(options: &BenchOptions, cluster: &mut Cluster, has_journals: bool) 
 
 async fn start(options: &BenchOptions, name: &str, has_journals: bool) -> Result<Cluster> {
     let mut cluster = setup::start(&BenchOptions { proxies: true, ..options.clone() }, name).await?;
-    let program = executable(options, &cluster)?;
     for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
         let section = format!("[journal]\nenabled = {has_journals}\ndir = \"journals/{}\"\n", proxy.name);
         std::fs::write(&proxy.config, std::fs::read_to_string(&proxy.config)? + &section)?;
-        proxy.executable = program.clone();
         proxy.restart().await?;
         proxy.wait_for_standby(setup::READY).await?;
     }

@@ -31,7 +31,7 @@ pub(super) fn layout(
 ) -> Result<ClusterOptions> {
     let mut setup = ClusterOptions::new(Executable::this()?);
     (setup.replicas, setup.lnds) = (replicas, lnds);
-    setup.start_as.binary.clone_from(&options.muxd);
+    setup.run_muxd(options.muxd.as_deref());
     setup.channels = options.channels;
     setup.lnd_proxies = options.proxies;
     setup.for_load = true;

@@ -5,11 +5,10 @@ use super::figures::{Figure, Figures};
 use super::network::{NETWORK, Network};
 use crate::bench::BenchOptions;
 use crate::bench::setup::{self, READY, REPLICAS, SPREAD};
-use crate::cluster::{Cluster, Executable, ProcessPlacement, ProxyProcess, ReplicaClient, metric, until};
+use crate::cluster::{Cluster, ProcessPlacement, ProxyProcess, ReplicaClient, metric, until};
 use anyhow::{Context as _, Result, ensure};
 use mux_testbed::real::{Lnd, PERMISSIONS};
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::sync::Arc;
 
 pub(super) struct Deployment {
@@ -36,19 +35,14 @@ impl Deployment {
         let clients = setup::application_clients(&cluster).await?;
         let mut deployment = Self { proxies: Vec::new(), clients, cluster };
         for front in &network.fronts {
-            deployment.add(options, front).await?;
+            deployment.add(front).await?;
         }
         deployment.wait_links().await?;
         Ok(deployment)
     }
 
-    async fn add(&mut self, options: &BenchOptions, front: &Lnd) -> Result<()> {
-        let (mut executable, mut place) = (Executable::this()?, ProcessPlacement::here());
-        if let Some(muxd) = &options.muxd {
-            executable = Executable::at(muxd);
-            // Removes the argument `__muxd`, which only the test programs take.
-            place.enter = ["sh", "-c", r#"shift; exec "$0" "$@""#].map(OsString::from).into();
-        }
+    async fn add(&mut self, front: &Lnd) -> Result<()> {
+        let (executable, place) = (self.cluster.options().proxy_executable(), ProcessPlacement::here());
         // The default journal is next to the configuration file, so each proxy needs its own directory.
         let (dir, admin) = (self.cluster.dir().join(front.name), front.macaroon_file());
         std::fs::create_dir(&dir)?;
@@ -123,16 +117,5 @@ impl Deployment {
             proxy.kill_all().await?;
         }
         Ok(())
-    }
-}
-
-impl Drop for Deployment {
-    /// Kills the standbys, which would outlive this process with `--muxd`.
-    fn drop(&mut self) {
-        for proxy in &mut self.proxies {
-            // A paused proxy cannot replace its standby. The call fails only if the proxy has exited.
-            let _ = proxy.process.pause();
-            proxy.kill_standby();
-        }
     }
 }

@@ -69,7 +69,7 @@ pub(super) fn summarize(rounds: &[Figures]) -> BTreeMap<Figure, FigureSummary> {
     rounds.first().into_iter().flat_map(Figures::keys).map(summary).collect()
 }
 
-/// Divides the cluster's figures by those of plain LND, round by round.
+/// Divides a set-up's figures by those of plain LND, round by round.
 pub(super) fn ratios(plain: &[Figures], cluster: &[Figures]) -> Vec<Figures> {
     let divide = |(plain, cluster): (&Figures, &Figures)| -> Figures {
         plain.iter().map(|(figure, value)| (*figure, cluster[figure] / value)).collect()

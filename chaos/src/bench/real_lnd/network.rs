@@ -1,6 +1,7 @@
 //! Two real payers with a channel to each of three real front nodes, and the payments between them.
 
-use crate::cluster::{ReplicaClient, until};
+use super::Payee;
+use crate::cluster::until;
 use anyhow::{Context as _, Result, ensure};
 use mux_proto::{lnrpc::WalletState, mux::v1::AddInvoiceRequest};
 use mux_testbed::real::{CAPACITY, Chain, FRONT_NODE, LND_0_21, Lnd, TIMEOUT, rpc};
@@ -84,12 +85,8 @@ impl Network {
         Ok(())
     }
 
-    /// Creates invoices at the replica, or else at the front nodes, and assigns them to the channels in turn.
-    pub(super) async fn prepare(
-        &self,
-        replica: Option<&ReplicaClient>,
-        count: usize,
-    ) -> Result<Vec<Payment>> {
+    /// Creates invoices, and assigns them to the channels in turn.
+    pub(super) async fn prepare(&self, payee: Payee<'_>, count: usize) -> Result<Vec<Payment>> {
         let mut routes = Vec::new();
         for (payer, front) in self.pairs() {
             let channel = payer.channels().await?.into_iter().find(|one| one.remote_pubkey == front.pubkey);
@@ -97,15 +94,19 @@ impl Network {
         }
         let mut payments = Vec::new();
         for (payer, front, chan_id) in routes.into_iter().cycle().take(count) {
-            let (invoice, last_hop) = if let Some(replica) = replica {
-                let amount_msat = AMOUNT_SAT.unsigned_abs() * 1_000;
-                let request = AddInvoiceRequest { amount_msat, ..Default::default() };
-                (replica.add_invoice(request).await?.payment_request, front)
-            } else {
-                let request = rpc::Invoice { value: AMOUNT_SAT, ..Default::default() };
-                let created: rpc::CreatedInvoice =
-                    front.client.call("/lnrpc.Lightning/AddInvoice", request).await?;
-                (created.payment_request, payer)
+            let (invoice, last_hop) = match payee {
+                Payee::FrontNodes => {
+                    let request = rpc::Invoice { value: AMOUNT_SAT, ..Default::default() };
+                    let created: rpc::CreatedInvoice =
+                        front.client.call("/lnrpc.Lightning/AddInvoice", request).await?;
+                    (created.payment_request, payer)
+                }
+                Payee::Interceptor(interceptor) => (interceptor.add_invoice()?, front),
+                Payee::Cluster(deployment) => {
+                    let amount_msat = AMOUNT_SAT.unsigned_abs() * 1_000;
+                    let request = AddInvoiceRequest { amount_msat, ..Default::default() };
+                    (deployment.clients[0].add_invoice(request).await?.payment_request, front)
+                }
             };
             let request = rpc::SendPayment {
                 outgoing_chan_ids: vec![chan_id],

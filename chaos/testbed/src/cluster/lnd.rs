@@ -87,7 +87,8 @@ impl Lnd {
             let spot = options.site.spot(Host::Lnd(number)).await?;
             let socket = ready.tls_cert.with_file_name("mux.sock");
             let proxy =
-                ProxyProcess::start_for_cln(&options.executable, (&spot, dir), &alias, &socket).await?;
+                ProxyProcess::start_for_cln(&options.proxy_executable(), (&spot, dir), &alias, &socket)
+                    .await?;
             (ready.tls_cert, ready.macaroon) = proxy.cln_credentials();
             Some(proxy)
         } else if options.lnd_proxies {
@@ -99,7 +100,7 @@ impl Lnd {
                 Some(cap_sat) => prepare_cap(&ready.paying_macaroon, cap_sat)?,
                 None => String::new(),
             };
-            Some(ProxyProcess::start_for_lnd(&options.executable, (&spot, dir), &own, &cap, 0)?)
+            Some(ProxyProcess::start_for_lnd(&options.proxy_executable(), (&spot, dir), &own, &cap, 0)?)
         } else {
             None
         };

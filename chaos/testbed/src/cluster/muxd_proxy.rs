@@ -320,6 +320,17 @@ impl ProxyProcess {
     }
 }
 
+impl Drop for ProxyProcess {
+    /// Kills the standby of a real `muxd`, which would outlive this process.
+    fn drop(&mut self) {
+        if self.executable.is_muxd() {
+            // A paused proxy cannot replace its standby. The call fails only if the proxy has exited.
+            let _ = self.process.pause();
+            self.kill_standby();
+        }
+    }
+}
+
 fn launch(
     name: &str,
     executable: &Executable,

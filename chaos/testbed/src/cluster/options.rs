@@ -1,7 +1,8 @@
 //! Options for starting a cluster.
 
 use super::{Executable, LoopbackEnvironment, ProcessEnvironment, StartOptions};
-use std::{path::PathBuf, sync::Arc};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// How the replicas' configuration names the front nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub enum NodeSource {
 pub struct ClusterOptions {
     /// The executable that every process is started from.
     pub executable: Executable,
+    /// A real `muxd` for the proxies.
+    pub proxy_muxd: Option<PathBuf>,
     /// Number of replicas.
     pub replicas: u16,
     /// Number of initial members, counted from the last, that never start.
@@ -69,11 +72,24 @@ impl ClusterOptions {
         self.cln && number == self.lnds
     }
 
+    /// Makes the replicas and the proxies run this real `muxd`, or else the built-in one.
+    pub fn run_muxd(&mut self, muxd: Option<&Path>) {
+        self.start_as.binary = muxd.map(Path::to_owned);
+        self.proxy_muxd = muxd.map(Path::to_owned);
+    }
+
+    /// Returns the executable of the proxies.
+    #[must_use]
+    pub fn proxy_executable(&self) -> Executable {
+        self.proxy_muxd.as_ref().map_or_else(|| self.executable.clone(), Executable::muxd)
+    }
+
     /// Returns the defaults: three replicas and two LND nodes.
     #[must_use]
     pub fn new(executable: Executable) -> Self {
         Self {
             executable,
+            proxy_muxd: None,
             replicas: 3,
             absent_replicas: 0,
             lnds: 2,

@@ -48,7 +48,10 @@ pub enum ProcessError {
 
 /// An executable that can run as any process of the cluster: `<path> __muxd …`, `<path> __lndsim …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Executable(PathBuf);
+pub struct Executable {
+    path: PathBuf,
+    is_muxd: bool,
+}
 
 impl Executable {
     /// Returns the current executable.
@@ -56,19 +59,30 @@ impl Executable {
     /// # Errors
     /// Its path cannot be determined.
     pub fn this() -> std::io::Result<Self> {
-        std::env::current_exe().map(Self)
+        std::env::current_exe().map(Self::at)
     }
 
     /// Uses the executable at `path`. Tests pass the demo's path, because they are separate executables.
     #[must_use]
     pub fn at(path: impl Into<PathBuf>) -> Self {
-        Self(path.into())
+        Self { path: path.into(), is_muxd: false }
+    }
+
+    /// Uses a real `muxd`, which runs without the argument `__muxd`.
+    #[must_use]
+    pub fn muxd(path: impl Into<PathBuf>) -> Self {
+        Self { path: path.into(), is_muxd: true }
+    }
+
+    /// Returns whether this is a real `muxd`, whose processes do not exit with their parent.
+    pub(super) fn is_muxd(&self) -> bool {
+        self.is_muxd
     }
 
     /// Returns the executable's path.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 }
 
@@ -121,7 +135,7 @@ impl Process {
         };
         let mut child = Command::new(program)
             .args(before)
-            .args(arguments)
+            .args(arguments.iter().skip_while(|first| executable.is_muxd && *first == "__muxd"))
             .stdin(Stdio::piped())
             .stdout(out)
             .stderr(stderr)
