@@ -14,8 +14,9 @@ mod report;
 mod scenario;
 mod sending;
 mod shop;
+mod train;
 
-pub use args::{Arguments, Command, DemoOptions, InvoiceOptions, PayOptions, ShopOptions};
+pub use args::{Arguments, Command, DemoOptions, InvoiceOptions, PayOptions, ShopOptions, TrainOptions};
 pub use failover::{ReplicaKill, failover_ms, percentile};
 pub use load::{LoadGenerator, LoadMix, LoadPaymentKind};
 
@@ -45,6 +46,9 @@ pub enum DemoError {
     /// A cluster operation failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// A call to a replica failed.
+    #[error(transparent)]
+    Call(#[from] crate::call_error::CallError),
     /// An operating system call failed.
     #[error(transparent)]
     Io(#[from] std::io::Error),
@@ -85,6 +89,7 @@ pub fn main(arguments: Arguments) -> ExitCode {
         Some(Command::Pay(options)) => with_runtime(examples::pay(options).boxed_local()),
         Some(Command::Invoice(options)) => examples::invoice(&options),
         Some(Command::Shop(options)) => with_runtime(shop::run(options).boxed_local()),
+        Some(Command::Train(options)) => with_runtime(train::run(options).boxed_local()),
         None => with_runtime(demo(arguments.demo).boxed_local()),
     }
 }

@@ -52,6 +52,8 @@ pub enum Command {
     Invoice(InvoiceOptions),
     /// Create and pay invoices at a fixed rate until SIGTERM, then print the results as JSON.
     Shop(ShopOptions),
+    /// Run a fixed mix of payments and API calls on a new cluster, for profile-guided optimisation.
+    Train(TrainOptions),
     /// Run `muxd` as a child process of the demo.
     #[command(name = "__muxd", hide = true, disable_help_flag = true)]
     Muxd {
@@ -126,4 +128,15 @@ pub struct ShopOptions {
     /// Payments per second.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub rate: u32,
+}
+
+/// Options of `demo train`.
+#[derive(Debug, Args)]
+pub struct TrainOptions {
+    /// Run the replicas and proxies with this muxd instead of the built-in one.
+    #[arg(long, value_name = "PROGRAM")]
+    pub muxd: Option<PathBuf>,
+    /// Number of payments and groups of calls, at low load and again at high load.
+    #[arg(long, default_value_t = 2_000, value_name = "N")]
+    pub jobs: usize,
 }

@@ -18,6 +18,10 @@ const LONG_TIMEOUTS: [(&str, &str); 4] = [
     ("links.quorum_lost_after_ms", "12000"),
 ];
 
+pub(super) fn lengthen_timeouts(options: &mut ClusterOptions) {
+    options.settings.extend(LONG_TIMEOUTS.map(|(key, value)| (key.to_owned(), value.to_owned())));
+}
+
 /// The load of a busy machine.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct BusyMachine {
@@ -43,7 +47,7 @@ impl BusyMachine {
 
     /// Lengthens the timeouts, and returns the message for the user.
     pub(super) fn adapt(self, options: &mut ClusterOptions) -> String {
-        options.settings.extend(LONG_TIMEOUTS.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        lengthen_timeouts(options);
         format!(
             "The machine is busy ({self}), so the replicas use longer timeouts, and a failover can take seconds."
         )

@@ -6,7 +6,7 @@ use mux_proto::{lndsim::v1::SetPayingRequest, mux::v1::BudgetLimits};
 use std::path::PathBuf;
 
 /// 1,000,000 sat per payment, 10,000,000 sat per day, and fees of up to 10 sat plus 1 %.
-const LIMITS: BudgetLimits = BudgetLimits {
+pub(super) const LIMITS: BudgetLimits = BudgetLimits {
     payment_max_msat: 1_000_000_000,
     day_max_msat: 10_000_000_000,
     fee_base_msat: 10_000,

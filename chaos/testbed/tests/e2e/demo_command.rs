@@ -39,6 +39,13 @@ async fn demo_pays_through_two_kills_and_its_ledger_balances() {
     assert!(failover["p95"].as_u64() <= failover["max"].as_u64());
 }
 
+#[tokio::test]
+async fn the_training_for_the_compiler_finishes_every_kind_of_job_and_stops_its_processes_normally() {
+    let _permit = cluster_permit().await;
+    let output = demo().args(["train", "--jobs", "13"]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
 /// A running `demo --keep` process whose cluster is ready.
 struct RunningDemo {
     demo: Child,
