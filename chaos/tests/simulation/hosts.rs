@@ -1,6 +1,12 @@
 use crate::bench::lone_host;
-use mux_chaos::sim::host::{CrashKind, Host};
-use mux_chaos::sim::time::SimTime;
+use mux_chaos::lndsim::{Config, core::Command};
+use mux_chaos::sim::host::{CrashKind, Host, HostId};
+use mux_chaos::sim::lnd::{LndHost, SimChain};
+use mux_chaos::sim::net::{NetConditions, Network};
+use mux_chaos::sim::swarm::{RunConfig, SimLndConfig};
+use mux_chaos::sim::time::{SimTime, TICK};
+use mux_chaos::sim::trace::Trace;
+use mux_proto::lndsim::v1::OpenChannelRequest;
 use mux_raft::clock::Clock as _;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -109,4 +115,23 @@ fn a_host_that_starts_a_thread_panics_the_simulation() {
     });
     step(&mut host, 0, 5);
     host.crash(CrashKind::Killed);
+}
+
+#[test]
+fn a_command_for_an_lnd_node_survives_a_crash_in_the_same_tick() {
+    let network = Network::new(1, NetConditions::default(), Trace::new(["alice".to_owned()], 0));
+    let config = Config::new("alice");
+    let chain = SimChain::at(config.height);
+    let like = SimLndConfig { proxies: false, ..RunConfig::draw(1).lnds };
+    let mut lnd = LndHost::new(HostId(1), config, &like, chain, &network);
+    let start = |lnd: &mut LndHost, now: SimTime| {
+        lnd.start(now);
+        lnd.step(now, now + TICK);
+    };
+    start(&mut lnd, SimTime::ZERO);
+    let open = OpenChannelRequest { chan_id: 77 << 40, capacity_sat: 100_000, ..Default::default() };
+    lnd.command(Command::OpenChannel(open));
+    lnd.end(CrashKind::Killed);
+    start(&mut lnd, SimTime::ZERO + TICK);
+    assert!(lnd.running().unwrap().state().channels.iter().any(|channel| channel.chan_id == 77 << 40));
 }

@@ -13,6 +13,7 @@ use mux_raft::clock::Clock as _;
 use mux_raft::types::NodePubkey;
 use muxd::proxy::MemoryJournalDisk;
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -73,6 +74,8 @@ pub struct LndHost {
     chain: SimChain,
     peers: PeerQueue,
     running: Arc<Mutex<Option<RunningLnd>>>,
+    /// The control commands that the running process has yet to execute.
+    commands: Arc<Mutex<VecDeque<Command>>>,
 }
 
 impl LndHost {
@@ -107,6 +110,7 @@ impl LndHost {
             chain,
             peers: PeerQueue::default(),
             running: Arc::default(),
+            commands: Arc::default(),
             config,
         };
         let ProxyAddresses { cluster, other } = this.proxy();
@@ -250,6 +254,10 @@ impl LndHost {
         let running = self.running.lock().take();
         self.peers.close();
         if let Some(running) = &running {
+            // A command may end a fault that the node has stored. If it were lost, the fault would never end.
+            for command in std::mem::take(&mut *self.commands.lock()) {
+                self.host.enter(|| drop(running.command(command)));
+            }
             running.kill();
         }
         self.host.crash(how);
@@ -267,12 +275,16 @@ impl LndHost {
         self.proxy_host.iter_mut().for_each(|host| host.step(now, until));
     }
 
-    /// Sends a control command to the node in the next step, if the node is still running then.
+    /// Sends a control command to the node, if it is running. The node executes it in its next step, or before a crash.
     pub fn command(&self, command: Command) {
-        if let Some(node) = self.running() {
+        let Some(node) = self.running() else { return };
+        self.commands.lock().push_back(command);
+        let commands = Arc::clone(&self.commands);
+        self.host.spawn(async move {
+            let command = commands.lock().pop_front();
             // A command that cannot be executed at that moment is dropped.
-            self.host.spawn(async move { drop(node.command(command)) });
-        }
+            drop(command.map(|command| node.command(command)));
+        });
     }
 }
 
