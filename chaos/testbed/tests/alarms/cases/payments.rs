@@ -18,7 +18,7 @@ const DUST_MSAT: u64 = 300_000;
 
 rows![
     a_settle_that_the_peer_does_not_sign_raises_money_at_stake,
-    a_hold_invoice_with_eight_blocks_left_raises_payment_near_deadline,
+    a_hold_invoice_three_blocks_before_its_deadline_raises_payment_near_deadline,
     an_event_that_is_undelivered_for_eleven_minutes_raises_webhook_fails,
 ];
 
@@ -57,19 +57,19 @@ fn a_settle_that_the_peer_does_not_sign_raises_money_at_stake() -> Case {
         .remembered()
 }
 
-fn a_hold_invoice_with_eight_blocks_left_raises_payment_near_deadline() -> Case {
+fn a_hold_invoice_three_blocks_before_its_deadline_raises_payment_near_deadline() -> Case {
     Case::new("MuxPaymentNearDeadline")
         .prepare(async |world| {
             let paying = world.accept_hold(&HELD).await;
             world.keep(paying);
         })
-        // The cluster itself fails the payment back at six blocks.
-        .cause(async |world| world.mine_until_blocks_left(ALICE, HELD.payment_hash(), 8).await)
+        // The cluster itself fails the payment back at 18 blocks.
+        .cause(async |world| world.mine_until_blocks_left(ALICE, HELD.payment_hash(), 21).await)
         .check(async |world| {
             assert_says(
                 world,
                 "MuxPaymentNearDeadline",
-                &["an HTLC at alice is still unresolved", "settle or cancel"],
+                &["cancels a held payment within three blocks", "settle or cancel"],
             )
             .await;
         })

@@ -27,7 +27,7 @@ entries! {
         "If `muxcli invoice list` shows an accepted invoice, settle or cancel it now.",
     )
     .needs(&[Need::Quorum])
-    .alert(MINUTE, &[Label::Node], "{job}: LND {node} will automatically fail a held payment within ten blocks")
+    .alert(MINUTE, &[Label::Node], "{job}: a held payment will fail within ten blocks {node}")
     .old_query("min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10");
 }
 
@@ -62,6 +62,12 @@ pub(super) const CHECKS: &[Check] = &[
             "A payment may fail within ten blocks, because an HTLC at {node} is still unresolved near its deadline."
         );
         PAYMENT_NEAR_DEADLINE.raise(summary).about(Label::Node, node)
+    }),
+    // The cluster fails an undecided set `margin_blocks` before LND would, so the check above may come too late for it.
+    Check::Metric("mux_set_min_blocks_to_deadline", Condition::Below(4.0), |_, _| {
+        let summary =
+            "The cluster cancels a held payment within three blocks, because it is still undecided.";
+        PAYMENT_NEAR_DEADLINE.raise(summary.to_owned())
     }),
 ];
 
@@ -109,5 +115,16 @@ mod tests {
         let subjects =
             found.iter().map(|one| ["alarm", "node"].map(|label| one.alarm.subject[label].as_str()));
         assert_eq!(subjects.collect::<Vec<_>>(), [["rescue", "bob"], ["unconfirmed", "alice"]]);
+    }
+
+    #[test]
+    fn an_undecided_set_raises_the_alarm_before_its_own_deadline_although_lnds_is_far() {
+        for (blocks, is_raised) in [("inf", false), ("4", false), ("3", true)] {
+            let now = MetricValues::parse(&format!(
+                "mux_set_min_blocks_to_deadline {blocks}\nmux_htlc_min_blocks_to_deadline{{node=\"bob\"}} 21"
+            ));
+            let found = ReplicaFacts { now, ..Default::default() }.check_metrics(CHECKS);
+            assert_eq!(found.iter().any(|one| one.is(&PAYMENT_NEAR_DEADLINE)), is_raised, "{blocks}");
+        }
     }
 }
