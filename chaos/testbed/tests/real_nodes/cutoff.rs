@@ -12,6 +12,7 @@ use mux_testbed::cluster::until;
 use muxd::macaroon::{Macaroon, expiry_caveat};
 use prost::Message as _;
 use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
@@ -142,7 +143,11 @@ async fn a_sender_that_wakes_after_the_takeover_pays_nothing(backend: Backend) {
     wait_until("the payment is committed", is_committed).await;
     // Opening the pipe for writing waits until the replica reads it.
     let mut pipe = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-    setup.network.cluster.replicas[0].process.pause().unwrap();
+    let sender = &mut setup.network.cluster.replicas[0].process;
+    sender.pause().unwrap();
+    // The other threads run on until one of them has handled the signal.
+    let pid = Pid::from_raw(sender.pid().try_into().unwrap()).unwrap();
+    waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED).unwrap();
     std::io::Write::write_all(&mut pipe, &macaroon).unwrap();
     drop(pipe);
     std::fs::remove_file(&path).unwrap();

@@ -178,6 +178,7 @@ fn a_standby_that_cannot_start_raises_proxy_no_standby() -> Case {
             proxy.kill_standby();
             world.keep(valid);
         })
+        .also(&["MuxConfigInvalid"])
         .check(async |world| {
             world.assert_status_has(&["A crash of the proxy at alice would fail payments"]).await
         })

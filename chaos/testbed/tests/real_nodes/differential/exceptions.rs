@@ -7,7 +7,7 @@ use super::comparison::Fields;
 pub const HOP_DELTA: u32 = 80;
 
 /// The number of blocks by which a hold invoice's reported expiry height is lower than the real one.
-const HOLD_MARGIN: u32 = 16;
+const HOLD_MARGIN: u32 = 28;
 
 /// The type of a custom record that the payer attaches to the `update_add_htlc` message, not to the onion.
 pub const WIRE_RECORD: u64 = 65_539;
