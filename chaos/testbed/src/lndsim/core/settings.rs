@@ -45,8 +45,8 @@ pub struct PayingSettings {
     pub delay_before_check_ms: u64,
     /// The delay between a request's macaroon check and the writing of its record.
     pub delay_before_record_ms: u64,
-    /// The delay of a lookup.
-    #[serde(default)]
+    /// The delay of a lookup. It ends with the process, because the journals of earlier versions lack it.
+    #[serde(skip)]
     pub delay_lookup_ms: u64,
     /// The time to find a route.
     pub pathfinding_ms: u64,
