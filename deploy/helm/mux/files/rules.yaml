@@ -637,7 +637,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: a held payment will fail within ten blocks {{ $labels.node }}"
+          summary: "{{ $labels.job }}: a held payment will fail within ten blocks"
           runbook_url: deploy/runbooks/MuxPaymentNearDeadline.md
 
       - alert: MuxCannotSend

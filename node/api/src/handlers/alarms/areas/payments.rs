@@ -27,7 +27,7 @@ entries! {
         "If `muxcli invoice list` shows an accepted invoice, settle or cancel it now.",
     )
     .needs(&[Need::Quorum])
-    .alert(MINUTE, &[Label::Node], "{job}: a held payment will fail within ten blocks {node}")
+    .alert(MINUTE, &[Label::Node], "{job}: a held payment will fail within ten blocks")
     .old_query("min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10");
 }
 
