@@ -6,11 +6,8 @@ use mux_raft::types::{BlockHeight, Scope};
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 
-/// Maximum number of HTLC sets scanned for the earliest deadline. The scan blocks the state machine from applying
-/// entries.
-const SETS_SCANNED_MAX: usize = 2_000;
-
-/// Maximum number of unresolved HTLCs scanned per front node, about the capacity of fifty full channels.
+/// Maximum number of unresolved HTLCs scanned per front node, about the capacity of fifty full channels. The scan
+/// blocks the state machine from applying entries.
 const HTLCS_SCANNED_MAX: usize = 20_000;
 
 /// Updates the state gauges. Remembers the labels it has used, so that it can reset the gauges of a front node that
@@ -108,17 +105,14 @@ impl StateSample {
         let current: BTreeSet<_> = state.front_nodes().map(|front| front.alias.as_str()).collect();
         let (mut collecting, mut accepted, mut held_msat) = (0, 0, 0_u64);
         let mut min_blocks: Option<i64> = None;
-        for (at, invoice) in state.undecided_sets().enumerate() {
+        for invoice in state.undecided_sets() {
             if invoice.state == InvoiceState::Accepted {
                 accepted += 1;
             } else {
                 collecting += 1;
             }
             held_msat = held_msat.saturating_add(invoice.set.as_ref().map_or(0, |set| set.sum_msat.0));
-            if at < SETS_SCANNED_MAX {
-                let blocks = blocks_left(state, invoice);
-                min_blocks = min_blocks.into_iter().chain(blocks).min();
-            }
+            min_blocks = min_blocks.into_iter().chain(blocks_left(state, invoice)).min();
         }
         for set in state.competing_sets() {
             collecting += 1;
@@ -182,4 +176,54 @@ pub fn invoices_by_state(state: ScopedState<'_>) -> HashMap<String, u64> {
     let all = [S::Open, S::Accepted, S::Settling, S::Settled, S::Partial, S::Canceled, S::Expired];
     let counts = state.invoice_counts();
     all.iter().map(|s| (format!("{s:?}").to_lowercase(), counts.get(s).copied().unwrap_or(0))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_raft::consensus::Consensus as _;
+    use mux_raft::local::LocalConsensus;
+    use mux_raft::machine::command::{ChainTip, ProposedHtlc};
+    use mux_raft::machine::model::{FrontNodePolicy, Settings};
+    use mux_raft::machine::{Command, RequestId};
+    use mux_raft::testing::part;
+    use mux_raft::types::{Msat, NodePubkey, PaymentHash};
+
+    #[test]
+    fn the_most_urgent_of_thousands_of_accepted_sets_gives_the_deadline() {
+        const SETS: u16 = 2_100;
+        let (log, node) = (LocalConsensus::new(1, 1_000), NodePubkey([2; 33]));
+        let policy = FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
+        let tip = Some(ChainTip { height: 1_000, hash: [0; 32], synced: true });
+        log.commit(Command::raise_feature_level(), None);
+        log.commit(Command::Configure(Settings { auto_settle: false, ..Settings::default() }), None);
+        log.commit(Command::PutFrontNode { node, alias: "alice".into(), policy }, None);
+        log.commit(Command::AssignLink { node, replica: Some(1) }, None);
+        log.commit(Command::LinkUp { node, replica: 1, stream: RequestId([1; 16]) }, None);
+        log.commit(Command::LinkReport { node, session: 1, tip, inactive_channels: Vec::new() }, None);
+        let offer = |numbers: &[u16], sooner: BlockHeight| {
+            let offers = numbers.iter().map(|number| {
+                let (mut hash, model, msat) = ([0; 32], part(0), Msat(1_000));
+                hash[..2].copy_from_slice(&number.to_be_bytes());
+                ProposedHtlc {
+                    chan_id: u64::from(*number),
+                    hash: PaymentHash(hash),
+                    outgoing_amount_msat: msat,
+                    incoming_amount_msat: msat,
+                    incoming_expiry: model.incoming_expiry - sooner,
+                    outgoing_expiry: model.outgoing_expiry - sooner,
+                    auto_fail_height: model.auto_fail_height - sooner,
+                    ..model
+                }
+            });
+            log.commit(Command::OfferHtlcs { node, session: 1, offers: offers.collect() }, None);
+        };
+        Vec::from_iter(1..SETS).chunks(100).for_each(|numbers| offer(numbers, 0));
+        let before = log.state().read(StateSample::of).min_blocks.unwrap();
+
+        // The sets are ordered by their hash, so this one is the last.
+        offer(&[SETS], 5);
+        let sample = log.state().read(StateSample::of);
+        assert_eq!((sample.accepted, sample.min_blocks), (usize::from(SETS), Some(before - 5)));
+    }
 }

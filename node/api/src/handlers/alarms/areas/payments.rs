@@ -24,7 +24,7 @@ entries! {
     PAYMENT_NEAR_DEADLINE = Entry::critical(
         "MuxPaymentNearDeadline",
         &[Area::Payments],
-        "If `muxcli invoice list` shows an accepted invoice, settle or cancel it now.",
+        "If `muxcli invoice list --state accepted --oldest-first` shows an invoice, settle or cancel it now.",
     )
     .needs(&[Need::Quorum])
     .alert(MINUTE, &[Label::Node], "{job}: a held payment will fail within ten blocks")
