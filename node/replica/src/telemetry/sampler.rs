@@ -201,7 +201,7 @@ mod tests {
         log.commit(Command::AssignLink { node, replica: Some(1) }, None);
         log.commit(Command::LinkUp { node, replica: 1, stream: RequestId([1; 16]) }, None);
         log.commit(Command::LinkReport { node, session: 1, tip, inactive_channels: Vec::new() }, None);
-        let offer = |numbers: &[u16], sooner: BlockHeight| {
+        let offer = |numbers: &[u16], later: BlockHeight| {
             let offers = numbers.iter().map(|number| {
                 let (mut hash, model, msat) = ([0; 32], part(0), Msat(1_000));
                 hash[..2].copy_from_slice(&number.to_be_bytes());
@@ -210,19 +210,19 @@ mod tests {
                     hash: PaymentHash(hash),
                     outgoing_amount_msat: msat,
                     incoming_amount_msat: msat,
-                    incoming_expiry: model.incoming_expiry - sooner,
-                    outgoing_expiry: model.outgoing_expiry - sooner,
-                    auto_fail_height: model.auto_fail_height - sooner,
+                    incoming_expiry: model.incoming_expiry + later,
+                    outgoing_expiry: model.outgoing_expiry + later,
+                    auto_fail_height: model.auto_fail_height + later,
                     ..model
                 }
             });
             log.commit(Command::OfferHtlcs { node, session: 1, offers: offers.collect() }, None);
         };
-        Vec::from_iter(1..SETS).chunks(100).for_each(|numbers| offer(numbers, 0));
+        Vec::from_iter(1..SETS).chunks(16).for_each(|numbers| offer(numbers, 5));
         let before = log.state().read(StateSample::of).min_blocks.unwrap();
 
         // The sets are ordered by their hash, so this one is the last.
-        offer(&[SETS], 5);
+        offer(&[SETS], 0);
         let sample = log.state().read(StateSample::of);
         assert_eq!((sample.accepted, sample.min_blocks), (usize::from(SETS), Some(before - 5)));
     }
