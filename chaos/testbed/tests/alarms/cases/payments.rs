@@ -3,9 +3,10 @@
 use crate::case::Case;
 use crate::monitored::MonitoredCluster;
 use crate::observer::Surface;
-use crate::support::ALICE;
+use crate::support::{ALICE, wait_until};
 use mux_proto::lndsim::v1::Stage;
 use mux_proto::mux::v1::InvoiceState;
+use mux_raft::machine::model::WIDE_MARGIN_BLOCKS;
 use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::ledger::PaymentRecord;
 use mux_testbed::payer::PaymentPlan;
@@ -60,11 +61,18 @@ fn a_settle_that_the_peer_does_not_sign_raises_money_at_stake() -> Case {
 fn a_hold_invoice_three_blocks_before_its_deadline_raises_payment_near_deadline() -> Case {
     Case::new("MuxPaymentNearDeadline")
         .prepare(async |world| {
+            // A payment that a new cluster accepts before it has widened its margin keeps a later deadline.
+            wait_until("the margin is wide", || async {
+                let settings = world.cluster.replicas[0].client.status().await.ok()?.settings?;
+                (settings.margin_blocks == Some(WIDE_MARGIN_BLOCKS)).then_some(())
+            })
+            .await;
             let paying = world.accept_hold(&HELD).await;
             world.keep(paying);
         })
-        // The cluster itself fails the payment back at 18 blocks.
-        .cause(async |world| world.mine_until_blocks_left(ALICE, HELD.payment_hash(), 21).await)
+        .cause(async |world| {
+            world.mine_until_blocks_left(ALICE, HELD.payment_hash(), WIDE_MARGIN_BLOCKS + 3).await
+        })
         .check(async |world| {
             assert_says(
                 world,
