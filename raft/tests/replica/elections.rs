@@ -1,5 +1,6 @@
 use crate::cluster::{Cluster, command, eventually, request_id, timing};
 use mux_raft::consensus::Consensus as _;
+use mux_raft::types::LogIndex;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_replica_commits_and_recovers() {
@@ -126,20 +127,22 @@ async fn the_status_never_reports_an_applied_index_above_the_commit_index() {
     let watch = |cluster: &Cluster, id: u64| {
         let mut statuses = cluster.replica(id).status();
         tokio::spawn(async move {
-            let mut seen = 0;
+            let mut seen = LogIndex::default();
             while statuses.changed().await.is_ok() {
                 let (applied, committed) = {
                     let status = statuses.borrow_and_update();
                     (status.applied, status.committed)
                 };
                 assert!(applied <= committed, "applied {applied}, committed {committed}");
-                seen += 1;
+                seen = applied;
             }
             seen
         })
     };
     let mut watches: Vec<_> = (1..=3).map(|id| watch(&cluster, id)).collect();
     cluster.commit_many(leader, 100).await;
+    let before_restart = cluster.commit(leader).await.at.index;
+    cluster.replica(leader).status().wait_for(|status| status.applied >= before_restart).await.unwrap();
     cluster.restart(leader).await;
     watches.push(watch(&cluster, leader));
     let next = cluster.leader().await;
@@ -153,6 +156,6 @@ async fn the_status_never_reports_an_applied_index_above_the_commit_index() {
     cluster.stop_all().await;
     drop(cluster);
     for watch in watches {
-        assert!(watch.await.unwrap() > 10);
+        assert!(watch.await.unwrap() >= before_restart, "each task must have watched the progress");
     }
 }
