@@ -168,12 +168,6 @@ impl Host {
         self.process.as_ref().map(|process| process.runtime.spawn(task))
     }
 
-    /// Calls a function at once, with the process's clock.
-    pub fn enter(&self, function: impl FnOnce()) {
-        let _inside = self.process.as_ref().map(|process| process.runtime.enter());
-        function();
-    }
-
     /// Returns the process's network endpoint, or `None` if the process is down.
     #[must_use]
     pub fn port(&self) -> Option<&NetEndpoint> {

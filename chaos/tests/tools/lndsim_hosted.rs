@@ -1,7 +1,7 @@
 //! Tests of the simulated LND without sockets, where each request carries its own connection ID.
 
 use crate::sim_support::{LndNetwork, PATIENCE, TokioClock, eventually, simulate, soon};
-use mux_chaos::lndsim::{Config, InProcessNode, MemoryJournal, core::Command};
+use mux_chaos::lndsim::{Config, InProcessNode, MemoryJournal, core::Command, payee::ForeignInvoice};
 use mux_proto::{
     lndsim::v1::{self as ctl, Power, cut_streams_request::Mode, restart_request::Phase},
     lnrpc::{
@@ -172,5 +172,26 @@ fn a_killed_node_is_silent_and_restarts_from_its_journal() {
             state.channels.iter().map(|channel| channel.chan_id).collect()
         };
         assert_eq!(ids(&after), ids(&before));
+    });
+}
+
+/// Outside a runtime, tokio's clock is the real one, which would make a simulation depend on the machine's speed.
+#[test]
+fn a_call_from_outside_the_runtime_uses_the_simulated_clock() {
+    simulate(async {
+        let rig = Fixture::new();
+        tokio::time::sleep(Duration::from_secs(3_600)).await;
+        let now_ms = rig.clock.wall_ms();
+        let invoice = ForeignInvoice::new([1; 32], 250_000, now_ms / 1_000);
+        let pay = || rig.lnd.pay_as_other_client(&invoice);
+        assert!(std::thread::scope(|scope| scope.spawn(pay).join().unwrap()));
+        let mut payment = None;
+        rig.lnd
+            .wait_for(|core| {
+                payment = core.payment(&invoice.hash());
+                true
+            })
+            .await;
+        assert_eq!(u64::try_from(payment.unwrap().creation_time_ns / 1_000_000), Ok(now_ms));
     });
 }

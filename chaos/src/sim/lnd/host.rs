@@ -256,7 +256,7 @@ impl LndHost {
         if let Some(running) = &running {
             // A command may end a fault that the node has stored. If it were lost, the fault would never end.
             for command in std::mem::take(&mut *self.commands.lock()) {
-                self.host.enter(|| drop(running.command(command)));
+                drop(running.command(command));
             }
             running.kill();
         }

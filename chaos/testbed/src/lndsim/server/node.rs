@@ -17,6 +17,7 @@ use muxd_messenger::peer::Peer;
 use parking_lot::Mutex;
 use tokio::{
     io::DuplexStream,
+    runtime::Handle,
     sync::{Notify, broadcast, mpsc, watch},
     time::Instant,
 };
@@ -110,6 +111,8 @@ pub(super) struct NodeRuntime {
     timer: Notify,
     /// The node's start time, as an instant and in Unix microseconds.
     started: (Instant, u64),
+    /// The runtime with the node's clock and tasks. A simulation's driver calls the node from outside it.
+    runtime: Handle,
     /// Cancelling this token stops the whole server.
     pub(super) stop: CancellationToken,
 }
@@ -155,6 +158,7 @@ impl NodeRuntime {
             keepalive: None,
             timer: Notify::new(),
             started,
+            runtime: Handle::current(),
             stop: CancellationToken::new(),
         }
     }
@@ -169,6 +173,7 @@ impl NodeRuntime {
 
     /// Returns the monotonic current time in Unix microseconds.
     pub(super) fn now_us(&self) -> u64 {
+        let _inside = self.runtime.enter();
         let (start, unix_us) = self.started;
         let elapsed = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
         unix_us.saturating_add(elapsed)
@@ -304,7 +309,7 @@ impl NodeRuntime {
     /// Resets the selected connections that are open now, after a delay.
     fn reset_after(&self, which: Option<ConnId>, pause: Duration) {
         let now_open = self.connections.deferred_reset(which);
-        tokio::spawn(async move {
+        self.runtime.spawn(async move {
             tokio::time::sleep(pause).await;
             now_open();
         });
