@@ -16,7 +16,7 @@
 //! * `payments`: payers and applications.
 //! * `sending`: applications that send payments through the cluster.
 //! * `trace`: the event trace and its hash.
-//! * `panics`: detection of panics in tasks.
+//! * `panics`, `watchdog`: detection of panics in tasks, and of a run that hangs.
 //! * `coverage`: the conditions that a set of runs must reach to be valid.
 //! * `swarm`: the run configuration derived from a seed.
 //! * `world`: the cluster with its load, faults and invariant checks.
@@ -38,4 +38,5 @@ pub mod sending;
 pub mod swarm;
 pub mod time;
 pub mod trace;
+mod watchdog;
 pub mod world;

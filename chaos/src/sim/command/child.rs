@@ -1,13 +1,8 @@
 use super::single::{self, SeedReport};
 use crate::sim::entropy;
 use clap::Args;
-use std::io::Read as _;
-use std::process::{Command, ExitCode, Stdio};
-use std::time::{Duration, Instant};
-
-/// A seed counts as hung after this much real time plus its simulated duration.
-const HANG_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+use std::process::{Command, ExitCode, Output, Stdio};
+use std::time::Duration;
 
 /// One seed to run in a new process of the same program.
 #[derive(Clone, Debug)]
@@ -111,33 +106,14 @@ impl SeedProcess {
         if self.doctored {
             command.arg("--here-doctor");
         }
-        let mut child = command
-            .stdout(Stdio::piped())
+        let Output { status, stdout, .. } = command
             .stderr(errors)
-            .spawn()
-            .map_err(|error| failed("cannot start the child process", &error))?;
-        let Some(mut output) = child.stdout.take() else {
-            return Err("the child process has no stdout pipe".into());
-        };
-        let reader = std::thread::spawn(move || {
-            let mut text = String::new();
-            output.read_to_string(&mut text).map(|_| text)
-        });
-        let deadline = Instant::now() + HANG_TIMEOUT + self.time;
-        let status = loop {
-            match child.try_wait() {
-                Ok(Some(status)) => break status,
-                Ok(None) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
-                Ok(None) => {
-                    let _ = child.kill();
-                    let _ = child.wait();
-                    return Err("the child process hung and was killed".into());
-                }
-                Err(error) => return Err(failed("cannot wait for the child process", &error)),
-            }
-        };
-        let text = reader.join().map_err(|_| "the thread reading the child's output panicked".to_owned())?;
-        let text = text.map_err(|error| failed("cannot read the child's output", &error))?;
+            .output()
+            .map_err(|error| failed("cannot run the child process", &error))?;
+        if status.code() == Some(single::HUNG.into()) {
+            return Err("the run hung: its simulated time stood still, or did not end".into());
+        }
+        let text = String::from_utf8_lossy(&stdout);
         let text = text.trim_end();
         let (before, last) = text.rsplit_once('\n').unwrap_or(("", text));
         let report = serde_json::from_str(last).map_err(|error| {

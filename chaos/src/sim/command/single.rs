@@ -1,11 +1,12 @@
 use super::SeedProcess;
 use crate::sim::swarm::RunConfig;
 use crate::sim::world::{Disaster, RunOutcome, World};
-use crate::sim::{entropy, panics, random};
+use crate::sim::{entropy, panics, random, watchdog};
 use mux_raft::mutant::{Mutant, planted};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use tempfile::TempDir;
 
 /// The number of trace lines kept when a trace is requested. A run of several minutes has far fewer.
@@ -16,6 +17,8 @@ const STACK_BYTES: usize = 64 << 20;
 const SCHEDULED: &str = "/proc/thread-self/schedstat";
 /// A RAM-backed directory for snapshot files, used if it exists.
 const MEMORY: &str = "/dev/shm";
+/// The exit code of a child process whose run hangs.
+pub(super) const HUNG: u8 = 70;
 
 /// The report that a child process prints for its seed.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,25 +39,28 @@ pub(super) fn run(process: SeedProcess) -> ExitCode {
     if !Mutant::ALL.iter().copied().any(planted) {
         mux_raft::invariants::enable();
     }
+    let (faults, (sender, result)) = (process.time, mpsc::sync_channel(1));
     // Use a new thread, which has not requested any randomness yet.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         entropy::seed_thread(random::seed_of(process.seed, "operating system"));
-        simulate(&process)
+        sender.send(simulate(&process))
     });
-    match thread.map(std::thread::JoinHandle::join) {
-        Ok(Ok(Ok(report))) => {
+    if let Err(error) = thread {
+        eprintln!("simulate: cannot start the simulation thread: {error}");
+        return ExitCode::FAILURE;
+    }
+    match watchdog::wait(&result, faults) {
+        Ok(Ok(report)) => {
             println!("{report}");
             ExitCode::SUCCESS
         }
-        Ok(Ok(Err(error))) => {
+        Ok(Err(error)) => {
             eprintln!("simulate: {error}");
             ExitCode::FAILURE
         }
-        Ok(Err(_)) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("simulate: cannot start the simulation thread: {error}");
-            ExitCode::FAILURE
-        }
+        Err(RecvTimeoutError::Timeout) => ExitCode::from(HUNG),
+        // The thread has panicked, and printed the cause.
+        Err(RecvTimeoutError::Disconnected) => ExitCode::FAILURE,
     }
 }
 

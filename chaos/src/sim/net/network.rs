@@ -9,9 +9,9 @@ use super::lost_id_monitor::LostIdMonitor;
 use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use super::vote_monitor::VoteMonitor;
 use crate::sim::host::{CrashKind, HostId};
-use crate::sim::random;
 use crate::sim::time::SimTime;
 use crate::sim::trace::Trace;
+use crate::sim::{random, watchdog};
 use failures::{LateRequest, PacketFate};
 use links::Links;
 use mux_raft::types::ReplicaId;
@@ -121,6 +121,7 @@ impl Network {
     /// Prepares for the driver to run all hosts up to `until`: responds on behalf of hosts that are down, and breaks
     /// connections that have been silent for too long.
     pub fn tick(&self, now: SimTime, until: SimTime) {
+        watchdog::record(now);
         let mut inner = self.inner.lock();
         inner.now = now;
         inner.refuse_for_down_hosts(until);
