@@ -110,12 +110,12 @@ impl SeedProcess {
             .stderr(errors)
             .output()
             .map_err(|error| failed("cannot run the child process", &error))?;
-        if status.code() == Some(single::HUNG.into()) {
-            return Err("the run hung: its simulated time stood still, or did not end".into());
-        }
         let text = String::from_utf8_lossy(&stdout);
         let text = text.trim_end();
         let (before, last) = text.rsplit_once('\n').unwrap_or(("", text));
+        if status.code() == Some(single::HUNG.into()) {
+            return Err(format!("the run hung at {last} s of simulated time"));
+        }
         let report = serde_json::from_str(last).map_err(|error| {
             format!("the child process exited with {status} and printed no report ({error})")
         })?;

@@ -17,7 +17,7 @@ const STACK_BYTES: usize = 64 << 20;
 const SCHEDULED: &str = "/proc/thread-self/schedstat";
 /// A RAM-backed directory for snapshot files, used if it exists.
 const MEMORY: &str = "/dev/shm";
-/// The exit code of a child process whose run hangs.
+/// The exit code of a child process whose run hangs. Its last line is the simulated time.
 pub(super) const HUNG: u8 = 70;
 
 /// The report that a child process prints for its seed.
@@ -58,7 +58,10 @@ pub(super) fn run(process: SeedProcess) -> ExitCode {
             eprintln!("simulate: {error}");
             ExitCode::FAILURE
         }
-        Err(RecvTimeoutError::Timeout) => ExitCode::from(HUNG),
+        Err(RecvTimeoutError::Timeout) => {
+            println!("{}", watchdog::reached());
+            ExitCode::from(HUNG)
+        }
         // The thread has panicked, and printed the cause.
         Err(RecvTimeoutError::Disconnected) => ExitCode::FAILURE,
     }
