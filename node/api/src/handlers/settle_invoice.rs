@@ -37,6 +37,9 @@ pub(super) async fn settle_invoice(
 /// Maximum number of unmet preconditions in an error message. More would make the message unreadable.
 const OBSTACLES_SHOWN: usize = 4;
 
+const NO_RESPONSE: &str = "a front node of the payment does not respond, or its proxy cannot write";
+const NOT_JOURNALED: &str = "an internal payment needs a proxy with a working journal, and a backup that is newer than its gaps (`muxcli doctor`)";
+
 /// The status of a settle intent: a settle request that is recorded in the Raft log until the settlement preconditions
 /// are met.
 enum SettleIntentStatus {
@@ -78,7 +81,8 @@ impl Context {
             _ = confirmed => return Ok(decision_index),
             () = self.stop.cancelled() => "this replica is shutting down".into(),
             () = tokio::time::sleep_until(deadline) => {
-                self.consensus.suspension().unwrap_or_else(|| "a front node of the payment does not respond, or its proxy cannot write".into())
+                let is_internal = self.read(|state| state.invoice(&hash).is_some_and(Invoice::is_paid_internally));
+                self.consensus.suspension().unwrap_or_else(|| if is_internal { NOT_JOURNALED } else { NO_RESPONSE }.into())
             }
         };
         Err(ProposeError::Unknown(format!("the settle is decided, but not confirmed: {why}")).into())

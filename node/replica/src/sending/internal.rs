@@ -5,7 +5,7 @@ use super::records::failure;
 use super::start::{Order, Started};
 use super::timers::{DOUBT_AFTER, RETRY_PAUSE, START_WITHIN, TICK};
 use super::{SendError, Sender, not_reconciled};
-use crate::link::{FenceView, FrontNodeView, holes, is_copied};
+use crate::link::{FenceView, FrontNodeView, holes, is_copied_without_new_hole};
 use crate::payout_causes::payee;
 use futures::future::join_all;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
@@ -181,6 +181,6 @@ impl Sender {
 
     async fn is_journaled(&self, entry: LogIndex) -> bool {
         let views = self.front_views().into_iter().filter(has_working_copy);
-        entry == 0 || planted(Mutant::InternalSkipsJournal) || is_copied(views, entry).await
+        entry == 0 || planted(Mutant::InternalSkipsJournal) || is_copied_without_new_hole(views, entry).await
     }
 }

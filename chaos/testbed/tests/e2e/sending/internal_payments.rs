@@ -281,15 +281,21 @@ async fn nothing_is_reported_before_a_proxy_has_it_and_a_restore_repeats_the_res
     pair.world.world.cluster.lose_replicas().await.unwrap();
     let report = pair.world.world.restore_and_wait(&backup, &[]).await;
     assert!(!report.contains("GAP"), "{report}");
-    for hash in [&paid.payment_hash, &hash] {
+
+    pair.step("no restore could repeat a result before the next backup, so there is none");
+    let held_hash = held.payment_hash().to_string();
+    wait_invoice(&pair.mint, &held_hash, InvoiceState::Accepted).await;
+    let mut settle = tonic::Request::new(SettleInvoiceMsg { preimage: held.0.to_vec().into() });
+    settle.set_timeout(Duration::from_secs(4));
+    let unconfirmed = pair.mint.holds.clone().settle_invoice(settle).await.unwrap_err();
+    assert!(unconfirmed.message().contains("a backup that is newer"), "{unconfirmed:?}");
+    pair.covering_backup().await;
+    for hash in [&paid.payment_hash, &hash, &held_hash] {
         let tracked = wait_until("the payment is tracked", || async { pair.tracked(hash).await.ok() }).await;
         pair.assert_paid(&tracked).await;
     }
     pair.assert_refused(&request).await;
-    let hash = held.payment_hash().to_string();
-    wait_invoice(&pair.mint, &hash, InvoiceState::Accepted).await;
     pair.settle(&held).await;
-    pair.assert_paid(&pair.tracked(&hash).await.unwrap()).await;
 
     pair.step("a restore without the log has a gap");
     pair.world.world.cluster.lose_replicas().await.unwrap();

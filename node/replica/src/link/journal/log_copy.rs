@@ -7,7 +7,7 @@ use super::{JournalError, ReceiptSource};
 use crate::link::FrontNodeView;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
-use mux_proto::mux::proxy::v1::{AppendLogRequest, CloseGaps, JournalGap, JournalStatus};
+use mux_proto::mux::proxy::v1::{AppendLogRequest, CheckFenceRequest, CloseGaps, JournalGap, JournalStatus};
 use mux_raft::backup::LogChunk;
 use mux_raft::machine::State;
 use mux_raft::types::{LogIndex, LogTimeMs};
@@ -59,12 +59,37 @@ pub fn log_position(status: &JournalStatus, key: &JournalKey) -> Option<(u64, Lo
 /// Asks each of these nodes' proxies once, and returns whether one's copy has this entry.
 #[doc(hidden)]
 pub async fn is_copied(views: impl Iterator<Item = FrontNodeView>, entry: LogIndex) -> bool {
-    let has_copy =
-        |view: &FrontNodeView| matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
-    // A dropped call would reset its stream, and many resets close the connection that carries the HTLCs.
-    let ask =
-        |client: LndClient| task::spawn(async move { client.has_log_entry(entry).await.unwrap_or(false) });
-    let calls: FuturesUnordered<_> = views.filter(has_copy).filter_map(|view| view.client).map(ask).collect();
+    any_copy(views, |client, _| async move { client.has_log_entry(entry).await.unwrap_or(false) }).await
+}
+
+/// Like [`is_copied`], but the copy must have no hole that its view lacks. A view is up to a second old, and the write that
+/// stores the entry can open a hole, as the first one after a restore does.
+pub(crate) async fn is_copied_without_new_hole(
+    views: impl Iterator<Item = FrontNodeView>,
+    entry: LogIndex,
+) -> bool {
+    any_copy(views, |client, known| async move {
+        if !client.has_log_entry(entry).await.unwrap_or(false) {
+            return false;
+        }
+        let fence = Box::pin(client.check_fence(CheckFenceRequest::default())).await.ok().flatten();
+        let copy = fence.and_then(|fence| fence.log);
+        copy.is_some_and(|copy| holes(&copy).all(|hole| holes(&known).any(|one| one == hole)))
+    })
+    .await
+}
+
+/// Runs `ask` for each proxy with a copy, given the copy's last known status, until one returns true.
+async fn any_copy<F: Future<Output = bool> + Send + 'static>(
+    views: impl Iterator<Item = FrontNodeView>,
+    ask: impl Fn(LndClient, JournalStatus) -> F,
+) -> bool {
+    let call = |view: FrontNodeView| {
+        let FenceView::Present(status) = view.fence else { return None };
+        // A dropped call would reset its stream, and many resets close the connection that carries the HTLCs.
+        Some(task::spawn(ask(view.client?, status.log?)))
+    };
+    let calls: FuturesUnordered<_> = views.filter_map(call).collect();
     calls.any(|is_stored| std::future::ready(matches!(is_stored, Ok(true)))).await
 }
 
