@@ -17,6 +17,7 @@ use rand::seq::IndexedRandom as _;
 use std::ops::RangeInclusive;
 
 const DUST_MSAT: u64 = 100_000;
+const SEND_ATTEMPTS: usize = 100;
 
 /// When this many blocks or fewer remain before an HTLC's expiry, LND fails the HTLC if the peer reconnects.
 const REPLAY_FAILS: BlockHeight = 21;
@@ -132,7 +133,7 @@ fn send_part(
         .iter()
         .position(|lnd| lnd.node() == hint.front)
         .ok_or("the route hint names an unknown front node")?;
-    loop {
+    for _ in 0..SEND_ATTEMPTS {
         let chan_id = rng.random_range(1 << 50..1 << 58);
         let htlc = AddHtlcRequest { chan_id, ..htlc_for(driver.env(), invoice, hint, amount_msat)? };
         let decoy = (tactic == HideFromReplay).then(|| payment_to_lnd(&htlc, &Preimage(rng.random())));
@@ -151,6 +152,7 @@ fn send_part(
         }
         let_cluster_react(driver)?;
     }
+    Err(format!("swap phase: LND offered none of {SEND_ATTEMPTS} HTLCs to the cluster"))
 }
 
 fn htlc_for(
