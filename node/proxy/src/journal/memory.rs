@@ -20,6 +20,8 @@ pub(super) struct MemoryState {
     /// The time that a sync takes in addition to the usual millisecond.
     pub(super) stall: Duration,
     is_failing: bool,
+    /// Whether a file cannot be replaced, although appends work.
+    pub(super) refuses_replace: bool,
     /// The size of the volume, which holds only these files.
     pub(super) total_bytes: Option<u64>,
     subdirectories: BTreeMap<&'static str, MemoryJournalDisk>,
@@ -99,6 +101,9 @@ impl Disk for MemoryJournalDisk {
     }
 
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        if self.0.lock().refuses_replace {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.write(name, true, |file| *file = bytes.to_vec())
     }
 

@@ -16,6 +16,26 @@ async fn settles_share_one_sync_and_survive_a_power_cut() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_crash_leaves_no_cursor_beyond_a_hole_that_was_not_saved() {
+    for is_saved in [true, false] {
+        let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+        disk.0.lock().refuses_replace = !is_saved;
+        let request = mux_proto::mux::proxy::v1::AppendLogRequest {
+            entries: Some(record(20)),
+            cursor: "20".into(),
+            skipped_until_ms: 20,
+            ..Default::default()
+        };
+        log_copy::LogCopy::new(Arc::clone(&proxy.journal)).append(None, request, 0).await.unwrap();
+        proxy.crash().await;
+        disk.0.lock().refuses_replace = false;
+        let status = proxy.after_power_cut(&disk).await.status().await;
+        let has_hole = gaps_of(&status).contains(&(Kind::Skipped, 20));
+        assert_eq!((status.cursor == "20", has_hole), (is_saved, is_saved), "{status:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_crash_with_no_replica_attached_records_no_crash_gap() {
     let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
     proxy.write(10).await;
