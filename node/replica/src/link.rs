@@ -44,7 +44,7 @@ pub use journal::{
     FenceView, JournalView, KnownHtlcs, gap_cause, gap_matters, is_copied, is_late_bootstrap, is_provable,
     lacked_event_ms, log_position, tail_ms,
 };
-pub(crate) use journal::{holes, is_copied_without_new_hole};
+pub(crate) use journal::{is_replayable, is_whole};
 pub use links::Links;
 pub(crate) use lnd_calls::tips::old_block_age;
 pub use reach::{ListedChannel, NO_CHANNEL, PEERS_OFFLINE, Reach, Visibility};

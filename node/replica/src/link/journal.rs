@@ -27,8 +27,8 @@ pub(super) use fence::{FenceVerdicts, follow_fence, generation_source};
 pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};
 pub(super) use heads::{Comparison, Evidence, keep_compared};
 pub(super) use log_copy::{copy_log, excuse_late_copies};
-pub(crate) use log_copy::{holes, is_copied_without_new_hole};
 pub use log_copy::{is_copied, log_position};
+pub(crate) use log_copy::{is_replayable, is_whole};
 pub use proof::{KnownHtlcs, is_provable};
 pub(super) use writer::keep_journal;
 

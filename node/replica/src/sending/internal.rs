@@ -5,7 +5,7 @@ use super::records::failure;
 use super::start::{Order, Started};
 use super::timers::{DOUBT_AFTER, RETRY_PAUSE, START_WITHIN, TICK};
 use super::{SendError, Sender, not_reconciled};
-use crate::link::{FenceView, FrontNodeView, holes, is_copied_without_new_hole};
+use crate::link::{FenceView, FrontNodeView, is_replayable, is_whole};
 use crate::payout_causes::payee;
 use futures::future::join_all;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
@@ -30,10 +30,7 @@ const NO_JOURNAL: &str = "internal_payments needs a proxy with a working journal
 /// Returns whether a restore could replay what is now written to this proxy's copy of the Raft log.
 fn has_working_copy(view: &FrontNodeView) -> bool {
     let FenceView::Present(status) = &view.fence else { return false };
-    status.log.as_ref().is_some_and(|log| {
-        let is_whole = !log.needs_backup || holes(log).next().is_none();
-        view.client.is_some() && is_whole && log.write_error.is_empty() && log.volatile_reason.is_empty()
-    })
+    view.client.is_some() && status.log.as_ref().is_some_and(|log| is_whole(log, log))
 }
 
 fn preimage_of(keys: &ClusterKeys, invoice: &Invoice) -> Option<Preimage> {
@@ -181,6 +178,6 @@ impl Sender {
 
     async fn is_journaled(&self, entry: LogIndex) -> bool {
         let views = self.front_views().into_iter().filter(has_working_copy);
-        entry == 0 || planted(Mutant::InternalSkipsJournal) || is_copied_without_new_hole(views, entry).await
+        entry == 0 || planted(Mutant::InternalSkipsJournal) || is_replayable(views, entry).await
     }
 }

@@ -285,8 +285,7 @@ async fn nothing_is_reported_before_a_proxy_has_it_and_a_restore_repeats_the_res
     pair.step("no restore could repeat a result before the next backup, so there is none");
     let held_hash = held.payment_hash().to_string();
     wait_invoice(&pair.mint, &held_hash, InvoiceState::Accepted).await;
-    let mut settle = tonic::Request::new(SettleInvoiceMsg { preimage: held.0.to_vec().into() });
-    settle.set_timeout(Duration::from_secs(4));
+    let settle = SettleInvoiceMsg { preimage: held.0.to_vec().into() };
     let unconfirmed = pair.mint.holds.clone().settle_invoice(settle).await.unwrap_err();
     assert!(unconfirmed.message().contains("a backup that is newer"), "{unconfirmed:?}");
     pair.covering_backup().await;

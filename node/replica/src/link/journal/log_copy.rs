@@ -62,21 +62,24 @@ pub async fn is_copied(views: impl Iterator<Item = FrontNodeView>, entry: LogInd
     any_copy(views, |client, _| async move { client.has_log_entry(entry).await.unwrap_or(false) }).await
 }
 
-/// Like [`is_copied`], but the copy must have no hole that its view lacks. A view is up to a second old, and the write that
-/// stores the entry can open a hole, as the first one after a restore does.
-pub(crate) async fn is_copied_without_new_hole(
-    views: impl Iterator<Item = FrontNodeView>,
-    entry: LogIndex,
-) -> bool {
+/// Like [`is_copied`], but a restore must also be able to replay the copy up to the entry. A view cannot show that: it is up
+/// to a second old, and the write that stores the entry can open a hole, as the first one after a restore does.
+pub(crate) async fn is_replayable(views: impl Iterator<Item = FrontNodeView>, entry: LogIndex) -> bool {
     any_copy(views, |client, known| async move {
         if !client.has_log_entry(entry).await.unwrap_or(false) {
             return false;
         }
         let fence = Box::pin(client.check_fence(CheckFenceRequest::default())).await.ok().flatten();
-        let copy = fence.and_then(|fence| fence.log);
-        copy.is_some_and(|copy| holes(&copy).all(|hole| holes(&known).any(|one| one == hole)))
+        fence.and_then(|fence| fence.log).is_some_and(|copy| is_whole(&copy, &known))
     })
     .await
+}
+
+/// Returns whether a restore could replay a copy from the last backup to its end. `known` is its status in a view, to which
+/// [`excuse_late_copies`] has been applied.
+pub(crate) fn is_whole(copy: &JournalStatus, known: &JournalStatus) -> bool {
+    let is_excused = |hole| !known.needs_backup && late_start_ms(known).is_some() && holes(known).eq([hole]);
+    holes(copy).all(is_excused) && copy.write_error.is_empty() && copy.volatile_reason.is_empty()
 }
 
 /// Runs `ask` for each proxy with a copy, given the copy's last known status, until one returns true.
@@ -98,19 +101,21 @@ async fn any_copy<F: Future<Output = bool> + Send + 'static>(
 pub(in crate::link) fn excuse_late_copies(copies: Vec<&mut JournalStatus>) {
     let (short, whole): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.needs_backup);
     for copy in short {
+        let durable =
+            whole.iter().filter(|other| other.volatile_reason.is_empty() && holes(other).next().is_none());
         let covered_ms =
-            whole.iter().filter_map(|other| Cursor::time_if_same_log(&other.cursor, &copy.cursor)).max();
+            durable.filter_map(|other| Cursor::time_if_same_log(&other.cursor, &copy.cursor)).max();
         if late_start_ms(copy).zip(covered_ms).is_some_and(|(start_ms, covered_ms)| start_ms <= covered_ms) {
             copy.needs_backup = false;
         }
     }
 }
 
-/// Returns the places after the last backup at which a replay of this copy would end.
-pub(crate) fn holes(copy: &JournalStatus) -> impl Iterator<Item = &JournalGap> {
+/// Returns the places after the last backup at which a replay of this copy would end. No backup covers an open gap.
+fn holes(copy: &JournalStatus) -> impl Iterator<Item = &JournalGap> {
     copy.gaps.iter().filter(|gap| {
         matches!(gap.kind(), Kind::Pruned | Kind::Damaged | Kind::Skipped)
-            && gap.covered_after_ms > copy.backup_time_ms
+            && (gap.covered_after_ms == 0 || gap.covered_after_ms > copy.backup_time_ms)
     })
 }
 
@@ -207,6 +212,28 @@ mod tests {
         }
     }
 
+    /// A proxy asks for a backup only once the gap has closed.
+    fn with_open_damage() -> JournalStatus {
+        JournalStatus { needs_backup: false, ..copy(900, &[(Kind::Damaged, 0)]) }
+    }
+
+    #[test]
+    fn a_copy_is_whole_only_if_its_view_excuses_each_hole() {
+        let (sound, late) = (copy(900, &[]), copy(900, &[(Kind::Skipped, 400)]));
+        let excused = JournalStatus { needs_backup: false, ..late.clone() };
+        assert!(is_whole(&sound, &sound) && is_whole(&late, &excused));
+        let volatile = JournalStatus { volatile_reason: "tmpfs".into(), ..sound.clone() };
+        for (now, known) in [
+            (&late, &sound),
+            (&late, &late),
+            (&copy(900, &[(Kind::Skipped, 400), (Kind::Skipped, 700)]), &excused),
+            (&with_open_damage(), &with_open_damage()),
+            (&volatile, &sound),
+        ] {
+            assert!(!is_whole(now, known), "{now:?} {known:?}");
+        }
+    }
+
     #[test]
     fn a_copy_that_began_after_the_backup_needs_no_backup_while_another_has_the_earlier_entries() {
         let late = (Kind::Skipped, 400);
@@ -219,6 +246,8 @@ mod tests {
             (vec![late], Some(copy(399, &[])), true),
             (vec![late], Some(copy(900, &[late])), true),
             (vec![late], Some(JournalStatus::default()), true),
+            (vec![late], Some(JournalStatus { volatile_reason: "tmpfs".into(), ..copy(900, &[]) }), true),
+            (vec![late], Some(with_open_damage()), true),
             (vec![late, (Kind::Damaged, 700)], Some(copy(900, &[])), true),
             (vec![(Kind::Pruned, 400)], Some(copy(900, &[])), true),
             (vec![(Kind::Skipped, 700)], Some(copy(900, &[])), true),
