@@ -26,6 +26,8 @@ pub(crate) struct Subscription {
     pub(crate) settled: BTreeMap<PaymentHash, u32>,
     /// The number of restores at the time of the last OUT_OF_RANGE error, and its message.
     pub(crate) refusal: Option<(u32, String)>,
+    /// The position after which its latest call began.
+    pub(crate) resumed_after: u64,
 }
 
 /// What the applications and the operator observed.

@@ -203,14 +203,18 @@ impl Disaster {
         Ok(())
     }
 
-    /// Accepts the gaps once every subscriber has got its error.
+    /// Accepts the gaps once every subscriber has got its error. One that had passed the restore before a gap was found, and
+    /// has resumed since, gets none.
     pub(super) fn accept_gaps(&self) {
         let Some(host) = self.hosts.iter().find(|host| host.leads()) else { return };
         let leader = host.replica().filter(|leader| leader.read(|state| !state.unaccepted_gaps().is_empty()));
         let history = self.shop.history();
-        let mut refusals =
-            history.subscriptions.values().map(|one| one.refusal.as_ref().map(|(restores, _)| *restores));
-        if let Some(leader) = leader.filter(|_| refusals.all(|restores| restores == Some(history.restores))) {
+        let generation = leader.map_or(0, |leader| leader.read(State::generation));
+        let awaits_no_error = history.subscriptions.values().all(|one| {
+            one.resumed_after > generation
+                || one.refusal.as_ref().is_some_and(|(restores, _)| *restores == history.restores)
+        });
+        if let Some(leader) = leader.filter(|_| awaits_no_error) {
             self.log(format_args!("the operator accepts the gaps"));
             self.coverage.met(Condition::GapAccepted);
             let (replica, command) =

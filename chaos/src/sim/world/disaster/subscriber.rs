@@ -38,6 +38,7 @@ pub(super) fn start_all(shop: &MerchantWorkload) {
 impl Subscriber {
     async fn run(mut self, feed: SubscriptionKind, stay: Duration, away_ms: u64) {
         loop {
+            self.record(|subscription| subscription.resumed_after = self.position);
             let ended = match feed {
                 SubscriptionKind::Invoices => tokio::time::timeout(stay, self.follow_invoices()).await,
                 SubscriptionKind::Events => tokio::time::timeout(stay, self.follow_events()).await,
