@@ -388,6 +388,9 @@ scenario!(all: a_restored_cluster_whose_volumes_are_put_back_is_suspended_and_lo
 async fn a_restored_cluster_whose_volumes_are_put_back_is_suspended_and_loses_nothing(backend: Backend) {
     let mut network = Network::start(backend, &["payer", "thief"], &["alice"], true).await;
     network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    let copied =
+        || async { network.proxies[0].metric("mux_proxy_log_copy_bytes").await.filter(|bytes| *bytes > 0.0) };
+    until("the proxy has a copy of the Raft log", TIMEOUT, copied).await.unwrap();
     network.restore_last_state().await;
     let (channel, paid) = (network.channel_to(0).await, invoice(&network.clients()).await);
     network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
