@@ -43,8 +43,6 @@ impl LogCopy {
         let AppendLogRequest { entries, cursor, last_index, skipped_until_ms, close_gaps } = request;
         if skipped_until_ms > 0 {
             self.journal.change(|queue| queue.add_skipped(skipped_until_ms));
-            // Save the hole first. After a crash, the writer continues at the cursor and does not report it again.
-            self.journal.update(UpdateJournalRequest::default()).await?;
         }
         let records = Vec::from_iter(entries);
         let sync = !records.is_empty();

@@ -189,7 +189,8 @@ impl WriteQueue {
     /// Records that entries before this log time are missing from a copy of the Raft log.
     pub(super) fn add_skipped(&mut self, until_ms: u64) {
         let gap = open_gap(Kind::Skipped, 0, self.disk.now_ms());
-        self.next.save |= self.gaps.add(JournalGap { covered_after_ms: until_ms, ..gap });
+        self.gaps.add(JournalGap { covered_after_ms: until_ms, ..gap });
+        self.next.has_hole = true;
     }
 
     /// Refuses all further work. The next batch is the last.

@@ -22,6 +22,9 @@ pub(super) struct Batch {
     pub(super) sync: bool,
     /// Whether to finish the current segment first.
     pub(super) rotate: bool,
+    /// Whether `gaps` has a hole before these records. It must be saved before the cursor, because after a crash the writer
+    /// continues there, and does not report the hole again.
+    pub(super) has_hole: bool,
     /// Whether the following fields have changed, so that the manifest must be saved.
     pub(super) save: bool,
     pub(super) gaps: Gaps,
@@ -98,7 +101,7 @@ impl Store {
         let is_full = batch.rotate || self.limits.is_full(&self.index.current, now_ms);
         let shortage = self.limits.shortage(&*self.disk);
         let excess = self.limits.reduced(&self.index, shortage).excess(&self.index, now_ms, batch.is_idle);
-        if !self.is_open || is_full || excess > 0 {
+        if !self.is_open || is_full || excess > 0 || batch.has_hole {
             self.append(&mut Batch { sync: true, ..Batch::default() })?;
             if is_full {
                 self.index.rotate();
