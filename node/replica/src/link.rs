@@ -41,8 +41,8 @@ mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub use journal::{
-    FenceView, JournalView, KnownHtlcs, gap_cause, gap_matters, is_copied, is_late_bootstrap, is_provable,
-    lacked_event_ms, log_position, tail_ms,
+    FenceView, JournalView, KnownHtlcs, excuse_late_copies, gap_cause, gap_matters, is_copied,
+    is_late_bootstrap, is_provable, lacked_event_ms, log_position, tail_ms,
 };
 pub(crate) use journal::{is_replayable, is_whole};
 pub use links::Links;

@@ -1,5 +1,5 @@
 use super::assign;
-use super::journal::{DecisionSource, FenceVerdicts, FenceView, ReceiptSource, excuse_late_copies};
+use super::journal::{DecisionSource, FenceVerdicts, FenceView, ReceiptSource};
 use super::node_locks::NodeLocks;
 use super::refusals::RefusalHistory;
 use super::start_check::confirm_state;
@@ -258,14 +258,7 @@ impl Links {
 
     #[doc(hidden)]
     pub fn views(&self) -> Vec<FrontNodeView> {
-        let mut views: Vec<_> =
-            self.running.read().values().map(|link| link.connection.view(&link.front)).collect();
-        let copies = views.iter_mut().filter_map(|view| match &mut view.fence {
-            FenceView::Present(status) => status.log.as_mut(),
-            FenceView::Unknown | FenceView::Absent => None,
-        });
-        excuse_late_copies(copies.collect());
-        views
+        self.running.read().values().map(|link| link.connection.view(&link.front)).collect()
     }
 
     /// Returns what the choice of route hints needs to know about each front node.

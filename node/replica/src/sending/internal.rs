@@ -30,7 +30,7 @@ const NO_JOURNAL: &str = "internal_payments needs a proxy with a working journal
 /// Returns whether a restore could replay what is now written to this proxy's copy of the Raft log.
 fn has_working_copy(view: &FrontNodeView) -> bool {
     let FenceView::Present(status) = &view.fence else { return false };
-    view.client.is_some() && status.log.as_ref().is_some_and(|log| is_whole(log, log))
+    view.client.is_some() && status.log.as_ref().is_some_and(is_whole)
 }
 
 fn preimage_of(keys: &ClusterKeys, invoice: &Invoice) -> Option<Preimage> {

@@ -59,38 +59,37 @@ pub fn log_position(status: &JournalStatus, key: &JournalKey) -> Option<(u64, Lo
 /// Asks each of these nodes' proxies once, and returns whether one's copy has this entry.
 #[doc(hidden)]
 pub async fn is_copied(views: impl Iterator<Item = FrontNodeView>, entry: LogIndex) -> bool {
-    any_copy(views, |client, _| async move { client.has_log_entry(entry).await.unwrap_or(false) }).await
+    any_copy(views, |client| async move { client.has_log_entry(entry).await.unwrap_or(false) }).await
 }
 
 /// Like [`is_copied`], but a restore must also be able to replay the copy up to the entry. A view cannot show that: it is up
 /// to a second old, and the write that stores the entry can open a hole, as the first one after a restore does.
 pub(crate) async fn is_replayable(views: impl Iterator<Item = FrontNodeView>, entry: LogIndex) -> bool {
-    any_copy(views, |client, known| async move {
+    any_copy(views, |client| async move {
         if !client.has_log_entry(entry).await.unwrap_or(false) {
             return false;
         }
         let fence = Box::pin(client.check_fence(CheckFenceRequest::default())).await.ok().flatten();
-        fence.and_then(|fence| fence.log).is_some_and(|copy| is_whole(&copy, &known))
+        // A proxy that has just started has neither its cursor nor its gaps yet.
+        fence.and_then(|fence| fence.log).is_some_and(|copy| !copy.cursor.is_empty() && is_whole(&copy))
     })
     .await
 }
 
-/// Returns whether a restore could replay a copy from the last backup to its end. `known` is its status in a view, to which
-/// [`excuse_late_copies`] has been applied.
-pub(crate) fn is_whole(copy: &JournalStatus, known: &JournalStatus) -> bool {
-    let is_excused = |hole| !known.needs_backup && late_start_ms(known).is_some() && holes(known).eq([hole]);
-    holes(copy).all(is_excused) && copy.write_error.is_empty() && copy.volatile_reason.is_empty()
+/// Returns whether a restore could replay this copy alone from the last backup to its end.
+pub(crate) fn is_whole(copy: &JournalStatus) -> bool {
+    holes(copy).next().is_none() && copy.write_error.is_empty() && copy.volatile_reason.is_empty()
 }
 
-/// Runs `ask` for each proxy with a copy, given the copy's last known status, until one returns true.
+/// Runs `ask` for each proxy with a copy, until one returns true.
 async fn any_copy<F: Future<Output = bool> + Send + 'static>(
     views: impl Iterator<Item = FrontNodeView>,
-    ask: impl Fn(LndClient, JournalStatus) -> F,
+    ask: impl Fn(LndClient) -> F,
 ) -> bool {
     let call = |view: FrontNodeView| {
-        let FenceView::Present(status) = view.fence else { return None };
+        let has_copy = matches!(view.fence, FenceView::Present(status) if status.log.is_some());
         // A dropped call would reset its stream, and many resets close the connection that carries the HTLCs.
-        Some(task::spawn(ask(view.client?, status.log?)))
+        view.client.filter(|_| has_copy).map(|client| task::spawn(ask(client)))
     };
     let calls: FuturesUnordered<_> = views.filter_map(call).collect();
     calls.any(|is_stored| std::future::ready(matches!(is_stored, Ok(true)))).await
@@ -98,13 +97,14 @@ async fn any_copy<F: Future<Output = bool> + Send + 'static>(
 
 /// Clears `needs_backup` of a copy that only began after the last backup, as that of a new front node does, while
 /// another copy of the same log has the entries in between. A restore merges the copies, but each proxy knows only its own.
-pub(in crate::link) fn excuse_late_copies(copies: Vec<&mut JournalStatus>) {
-    let (short, whole): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.needs_backup);
-    for copy in short {
-        let durable =
-            whole.iter().filter(|other| other.volatile_reason.is_empty() && holes(other).next().is_none());
+/// This only spares the operator an alarm. The flag of each copy says whether its link is live, so that it is being written.
+#[doc(hidden)]
+pub fn excuse_late_copies(copies: Vec<(&mut JournalStatus, bool)>) {
+    let (short, others): (Vec<_>, Vec<_>) = copies.into_iter().partition(|(copy, _)| copy.needs_backup);
+    for (copy, _) in short {
+        let whole = others.iter().filter(|(other, is_written)| *is_written && is_whole(other));
         let covered_ms =
-            durable.filter_map(|other| Cursor::time_if_same_log(&other.cursor, &copy.cursor)).max();
+            whole.filter_map(|(other, _)| Cursor::time_if_same_log(&other.cursor, &copy.cursor)).max();
         if late_start_ms(copy).zip(covered_ms).is_some_and(|(start_ms, covered_ms)| start_ms <= covered_ms) {
             copy.needs_backup = false;
         }
@@ -218,19 +218,17 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_whole_only_if_its_view_excuses_each_hole() {
-        let (sound, late) = (copy(900, &[]), copy(900, &[(Kind::Skipped, 400)]));
-        let excused = JournalStatus { needs_backup: false, ..late.clone() };
-        assert!(is_whole(&sound, &sound) && is_whole(&late, &excused));
+    fn a_copy_with_a_hole_is_not_whole_even_if_another_excuses_it() {
+        let (mut sound, mut late) = (copy(900, &[]), copy(900, &[(Kind::Skipped, 400)]));
+        excuse_late_copies(vec![(&mut sound, false), (&mut late, true)]);
+        assert!(late.needs_backup, "internal payments have no copy that is whole and written");
+        excuse_late_copies(vec![(&mut sound, true), (&mut late, false)]);
+        assert!(is_whole(&sound) && !late.needs_backup);
+        assert!(is_whole(&JournalStatus { backup_time_ms: 400, ..late.clone() }));
         let volatile = JournalStatus { volatile_reason: "tmpfs".into(), ..sound.clone() };
-        for (now, known) in [
-            (&late, &sound),
-            (&late, &late),
-            (&copy(900, &[(Kind::Skipped, 400), (Kind::Skipped, 700)]), &excused),
-            (&with_open_damage(), &with_open_damage()),
-            (&volatile, &sound),
-        ] {
-            assert!(!is_whole(now, known), "{now:?} {known:?}");
+        let failing = JournalStatus { write_error: "disk full".into(), ..sound };
+        for copy in [late, with_open_damage(), volatile, failing] {
+            assert!(!is_whole(&copy), "{copy:?}");
         }
     }
 
@@ -253,7 +251,7 @@ mod tests {
             (vec![(Kind::Skipped, 700)], Some(copy(900, &[])), true),
         ] {
             let mut copies: Vec<_> = [copy(900, &holes)].into_iter().chain(other).collect();
-            excuse_late_copies(copies.iter_mut().collect());
+            excuse_late_copies(copies.iter_mut().map(|copy| (copy, true)).collect());
             assert_eq!(copies[0].needs_backup, needs_backup, "{copies:?}");
         }
     }

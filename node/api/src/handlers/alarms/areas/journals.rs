@@ -7,7 +7,9 @@ use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_raft::machine::model::LND_INTERCEPT_DELTA;
 use mux_raft::suspension::MarkCause;
 use mux_raft::types::LogTimeMs;
-use muxd_replica::link::{FenceView, FrontNodeView, JournalView, Links, gap_cause, gap_matters};
+use muxd_replica::link::{
+    FenceView, FrontNodeView, JournalView, Links, excuse_late_copies, gap_cause, gap_matters,
+};
 use std::collections::BTreeSet;
 
 /// A gap that ends before the cluster's first event is closed with log time 1, and hides nothing from this time on.
@@ -74,15 +76,24 @@ fn of_links(context: &Context) -> Vec<Finding> {
     let Some(links) = context.running_links.get() else { return Vec::new() };
     let fronts = links.front_nodes();
     let can_bypass = |node| fronts.iter().any(|front| front.node == node && front.endpoints.len() > 1);
-    let mut found = Vec::new();
-    for view in links.views() {
+    let (mut views, mut found) = (links.views(), Vec::new());
+    let is_live = |node| context.read_cluster(|state| state.is_link_live(&node));
+    // An election or a handover briefly stops a copy that excuses another.
+    let may_be_excused_soon = !views.iter().all(|view| is_live(view.node));
+    let copies = views.iter_mut().filter_map(|view| {
+        let FenceView::Present(status) = &mut view.fence else { return None };
+        Some((status.log.as_mut()?, is_live(view.node)))
+    });
+    excuse_late_copies(copies.collect());
+    for view in views {
         let journal = of_journal(&view.alias, &view.journal, can_bypass(view.node));
         let all = of_fence(&view.alias, &view.fence).into_iter().chain(journal);
         // A proxy refuses the journal's calls during a reload, and while it lacks its node. The link reports that.
         let is_excused =
             matches!(view.journal, JournalView::Failing(_)) && (view.is_changing || view.is_failing);
         for finding in all {
-            let is_expected = is_excused && finding.is(&JOURNAL_FAILING);
+            let is_expected = (is_excused && finding.is(&JOURNAL_FAILING))
+                || (may_be_excused_soon && finding.is(&JOURNAL_NEEDS_BACKUP));
             found.push(finding.about(Label::Node, &view.alias).expected(is_expected));
         }
     }
