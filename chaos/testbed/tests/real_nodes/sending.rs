@@ -123,14 +123,21 @@ async fn the_proxy_caps_a_node_and_payments_move_to_the_other(backend: Backend) 
         let at_alice = order.track(&setup.network.fronts[0].client).await;
         if at_alice.is_ok_and(|payment| succeeded(&payment)) { "alice" } else { "bob" }
     };
+    // Alice has the larger balance, but bob is chosen if her fee estimate is late.
+    let paid_without_bob = async |setup: &Payouts, amount_sat| {
+        assert!(setup.network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());
+        let payer = paid_by(setup, amount_sat).await;
+        assert!(setup.network.cluster.muxcli(0, &["front-node", "enable", "bob"]).await.unwrap().done());
+        payer
+    };
     assert_eq!(paid_by(&setup, 4_991).await, "bob", "the fee limit counts");
-    assert_eq!(paid_by(&setup, 4_000).await, "alice");
+    assert_eq!(paid_without_bob(&setup, 4_000).await, "alice");
     setup.network.step("the cap outlasts a restart of the proxy");
     setup.network.proxies[0].restart().await.unwrap();
     let is_back = || async { (paid_by(&setup, 1).await == "alice").then_some(()) };
     wait_until("alice pays again", is_back).await;
     assert_eq!(paid_by(&setup, 4_000).await, "bob");
-    assert_eq!(paid_by(&setup, 3_900).await, "alice");
+    assert_eq!(paid_without_bob(&setup, 3_900).await, "alice");
 
     setup.network.step("the replicas' macaroon cannot pay by itself");
     let (alice, order) = (&setup.network.fronts[0], setup.order(1).await);
