@@ -13,7 +13,7 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
   # In a release, a known vulnerability fails the stage `dependencies`.
   MUX_RELEASE: ${{ github.ref_type == 'tag' }}
 

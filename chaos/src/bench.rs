@@ -87,7 +87,6 @@ use std::{ffi::OsString, process::ExitCode};
 const NOT_RUN: u8 = 3;
 
 /// Runs the benchmark with the given command line. The first argument is the program name.
-#[must_use]
 pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     // Replica and LND child processes run this executable too. Dispatch them before parsing the benchmark's arguments.
     match arguments.get(1).and_then(|first| first.to_str()) {

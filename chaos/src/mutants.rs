@@ -61,7 +61,6 @@ fn named(name: &str) -> Result<Mutant, String> {
 }
 
 /// Runs the program.
-#[must_use]
 pub fn mutants(args: &MutantsArgs) -> ExitCode {
     if let Some(code) = args.here.run() {
         return code;

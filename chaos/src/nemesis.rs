@@ -43,7 +43,6 @@ const DOES_NOT_COUNT: u8 = 5;
 const NOT_RUN: u8 = 4;
 
 /// Runs the nemesis with the given command line. The first argument is the program name.
-#[must_use]
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     // Replica and LND child processes run this executable too. Dispatch them before parsing the nemesis's arguments.
     let is_child = arguments.get(1).and_then(|first| first.to_str()).is_some_and(|arg| arg.starts_with("__"));

@@ -53,7 +53,6 @@ struct Bug {
 }
 
 /// Runs the program with the given command line. The first argument is the program name.
-#[must_use]
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     let Arguments { bugs, out } = Arguments::parse_from(arguments);
     let written = read(&bugs).and_then(|bugs| {

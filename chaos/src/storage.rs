@@ -80,7 +80,6 @@ enum ChildCommand {
 }
 
 /// Runs the storage suite with the given command line. The first argument is the program name.
-#[must_use]
 pub fn main(given: Vec<OsString>) -> ExitCode {
     let arguments = Arguments::parse_from(&given);
     match arguments.child {

@@ -22,13 +22,11 @@ pub mod cli {
     use std::{ffi::OsString, process::ExitCode};
 
     /// Runs `muxd` with `arguments`, which start with the program name. `--version` prints `version`.
-    #[must_use]
     pub fn main(arguments: impl IntoIterator<Item = OsString>, version: &'static str) -> ExitCode {
         muxd_cli::cli::main(arguments.into_iter().collect(), version, TestOverrides::default(), &AllFormats)
     }
 
     /// Runs `muxd` like [`main`]. `disguise` lets a test override the replica's feature level and clock.
-    #[must_use]
     pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: TestOverrides) -> ExitCode {
         muxd_cli::cli::main(arguments.into_iter().collect(), env!("CARGO_PKG_VERSION"), disguise, &AllFormats)
     }
@@ -41,7 +39,6 @@ pub mod muxcli {
     use std::{ffi::OsString, process::ExitCode};
 
     /// Runs `muxcli` with `arguments`, which start with the program name. `--version` prints `version`.
-    #[must_use]
     pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
         muxd_cli::muxcli::main(arguments, version, &AllFormats)
     }

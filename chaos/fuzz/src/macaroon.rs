@@ -5,7 +5,6 @@ use axum::http::{Request, Response};
 use mux_raft::clock::SystemClock;
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::macaroon::{Admission, Bakery, Macaroon, Standard};
-use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
 use tower::{Layer as _, Service as _, service_fn};
@@ -42,7 +41,7 @@ fn may_add_invoice(macaroon: &[u8]) -> bool {
     let mut is_admitted = false;
     let service = service_fn(|_: Request<()>| {
         is_admitted = true;
-        std::future::ready(Ok::<_, Infallible>(Response::new(Body::empty())))
+        std::future::ready(Ok::<_, !>(Response::new(Body::empty())))
     });
     // The middleware admits or rejects the request in `call`, so the returned future need not be polled.
     drop(admission.layer(service).call(request.body(()).expect("the macaroon header should be valid")));

@@ -135,7 +135,6 @@ fn to_f64(number: u64) -> f64 {
 }
 
 /// Runs the program.
-#[must_use]
 pub fn simulate(args: &SimulateArgs) -> ExitCode {
     args.here.run().unwrap_or_else(|| batch::run(args))
 }

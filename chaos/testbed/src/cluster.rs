@@ -225,7 +225,7 @@ async fn plan(
     let mut plan = ClusterPlan::loopback(dir.join("cluster"), options.replicas);
     plan.replicas.clear();
     let mut placed = Vec::new();
-    for (ports, id) in ports.chunks_exact(3).zip(1..) {
+    for (ports, id) in ports.as_chunks::<3>().0.iter().zip(1..) {
         let (replica, place) = place(options.site.as_ref(), id, ports).await?;
         plan.replicas.push(replica);
         placed.push(place);

@@ -76,7 +76,6 @@ pub struct DemoResult {
 }
 
 /// Runs the demo or the given subcommand.
-#[must_use]
 pub fn main(arguments: Arguments) -> ExitCode {
     match arguments.command {
         Some(Command::Muxd { feature_level_max, wall_offset_ms, arguments }) => {

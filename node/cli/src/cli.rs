@@ -226,7 +226,6 @@ pub fn definition() -> clap::Command {
 }
 
 /// Runs `muxd` with `arguments`, which start with the program name. `--version` prints `version`.
-#[must_use]
 pub fn main(
     arguments: Vec<OsString>,
     version: &'static str,

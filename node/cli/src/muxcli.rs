@@ -74,7 +74,6 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs `muxcli` with `arguments`, which start with the program name. `--version` prints `version`.
-#[must_use]
 pub fn main(arguments: Vec<OsString>, version: &'static str, formats: &dyn Formats) -> ExitCode {
     let cli: Cli = match crate::arguments::parse(help::with_groups(Cli::command()), arguments, version) {
         Ok(cli) => cli,

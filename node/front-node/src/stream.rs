@@ -9,7 +9,6 @@ use mux_machine::types::LogIndex;
 use mux_proto::mux::proxy::v1::{Decision, SealedRecord, SitRequest, sit_request, sit_response};
 use muxd_common::task;
 use muxd_lightning::htlc::{HtlcRequest, Resolution};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
@@ -189,7 +188,7 @@ async fn read_from_lnd(
     client: &LndClient,
     messages: mpsc::Receiver<OutboundMessage>,
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
-) -> Result<Infallible, LndError> {
+) -> Result<!, LndError> {
     let answers = ReceiverStream::new(messages).filter_map(|message| match message {
         OutboundMessage::Answer(answer, ..) => Some(resolution_to_lnd(answer)),
         OutboundMessage::Claim(_) => None,
@@ -203,7 +202,7 @@ async fn read_from_lnd(
             held()?;
             put(StreamItem::Request(Arc::new(request_from_lnd(request))))?;
         }
-        Err::<Infallible, _>(client.error(CALL, &Status::unavailable("LND ended the stream")))
+        Err::<!, _>(client.error(CALL, &Status::unavailable("LND ended the stream")))
     };
     // LND does not confirm that it granted its interceptor slot, so probe with two calls that start after the stream
     // was requested. If LND answers both without having rejected the stream, the slot is held. LND handles calls
@@ -222,7 +221,7 @@ async fn read_from_proxy(
     client: &LndClient,
     messages: mpsc::Receiver<OutboundMessage>,
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
-) -> Result<Infallible, LndError> {
+) -> Result<!, LndError> {
     let messages = ReceiverStream::new(messages).map(|message| match message {
         OutboundMessage::Answer(answer, receipt, decision) => SitRequest {
             decision: decision.map(|decision| *decision),

@@ -16,7 +16,6 @@ use muxd_common::input::foreign_invoice::{BLINDED_PATH_TAG, ForeignInvoice};
 use rand::RngCore;
 use secp256k1::{PublicKey, SECP256K1, SecretKey};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// The blocks that may be mined during a payment. LND adds none for blinded paths, and CLN's invoices have no margin.
@@ -243,7 +242,7 @@ fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> String {
             break key;
         }
     };
-    let Ok(signed) = raw.sign(|hash| Ok::<_, Infallible>(SECP256K1.sign_ecdsa_recoverable(hash, &key)));
+    let Ok(signed) = raw.sign(|hash| Ok::<_, !>(SECP256K1.sign_ecdsa_recoverable(hash, &key)));
     signed.to_string()
 }
 

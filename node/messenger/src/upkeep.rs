@@ -11,7 +11,6 @@ use mux_proto::mux::proxy::v1::MessageTransportStatus;
 use muxd_offers::message::{OnionMessage, probe};
 use muxd_offers::transport::probe_request;
 use secp256k1::SECP256K1;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -75,7 +74,7 @@ impl Upkeep {
         tokio::select! {
             biased;
             () = self.transport.stop.cancelled() => {}
-            never = self.stay_connected(inbox) => match never {},
+            never = self.stay_connected(inbox) => never,
             () = self.transport.serve(messages) => tracing::info!("no replica needs onion messages any more"),
         }
         self.transport.set_connection(None);
@@ -83,7 +82,7 @@ impl Upkeep {
         report_queue_size(0);
     }
 
-    async fn stay_connected(&self, inbox: mpsc::Sender<OnionMessage>) -> Infallible {
+    async fn stay_connected(&self, inbox: mpsc::Sender<OnionMessage>) -> ! {
         let mut delay = RETRY_MIN;
         loop {
             let started_at = Instant::now();
@@ -104,13 +103,13 @@ impl Upkeep {
         self.transport.set_connection(Some(Arc::clone(&connection)));
         let problem = tokio::select! {
             problem = connection.closed() => problem,
-            never = self.keep_checking(&*connection) => match never {},
+            never = self.keep_checking(&*connection) => never,
         };
         self.transport.set_connection(None);
         problem
     }
 
-    async fn keep_checking(&self, connection: &dyn MessageConnection) -> Infallible {
+    async fn keep_checking(&self, connection: &dyn MessageConnection) -> ! {
         loop {
             self.transport.wait_for_replica().await;
             let (for_stranger, warnings) = tokio::join!(

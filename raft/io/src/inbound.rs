@@ -271,7 +271,7 @@ impl InFlightCalls {
     #[must_use]
     pub fn begin(&self, max: usize) -> Option<InFlightCallGuard> {
         let one_more = |calls: usize| (calls < max).then(|| calls.saturating_add(1));
-        self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        self.count.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
         Some(InFlightCallGuard(Arc::clone(&self.count)))
     }
 }

@@ -1,3 +1,5 @@
+#![expect(clippy::single_range_in_vec_init, reason = "each range is the time of one call")]
+
 use super::*;
 
 const PREIMAGE: Preimage = Preimage([1; 32]);

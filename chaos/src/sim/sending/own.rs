@@ -26,7 +26,6 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Arguments;
 use std::sync::Arc;
 use std::time::Duration;
@@ -252,15 +251,15 @@ impl OwnPayments {
         tokio::select! {
             biased;
             _ = futures::future::join3(inside, outside, cancel) => {}
-            never = Box::pin(self.resolve_hold(hash, &order)) => match never {},
+            never = Box::pin(self.resolve_hold(hash, &order)) => never,
         }
         self.sending.state.lock().waiting -= 1;
         self.state.lock().running -= 1;
     }
 
     /// Waits until a hold invoice is ACCEPTED, and then keeps settling or canceling it, because a restore can undo that.
-    async fn resolve_hold(&self, hash: PaymentHash, order: &OwnOrder) -> Infallible {
-        let Some(preimage) = &order.preimage else { return std::future::pending().await };
+    async fn resolve_hold(&self, hash: PaymentHash, order: &OwnOrder) -> ! {
+        let Some(preimage) = &order.preimage else { std::future::pending::<!>().await };
         while !self.change(hash, |order| order.was_accepted) {
             self.pause(2 * RACE_MS).await;
             let found = self.replica().invoice(hash).await.ok().flatten();

@@ -121,11 +121,11 @@ impl BackendFaults {
         if !all_idle || !self.all_work() || env.any_on_chain() {
             return false;
         }
-        for at in 0..env.lnds.len() {
+        for lnd in &env.lnds {
             let pace = faults.rng.random_range(200..=2_000);
             let view =
                 SetChainViewRequest { blocks_per_second: Some(pace), ..SetChainViewRequest::default() };
-            env.lnds[at].command(Command::SetChainView(view));
+            lnd.command(Command::SetChainView(view));
         }
         let blocks = faults.rng.random_range(1_000..=5_000);
         env.log(format_args!("{blocks} blocks are mined at once"));

@@ -67,7 +67,6 @@ struct Arguments {
 }
 
 /// Runs `lndsim`. The first argument is the program name.
-#[must_use]
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     let arguments = Arguments::parse_from(arguments);
     tracing_subscriber::fmt()

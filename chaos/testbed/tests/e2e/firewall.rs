@@ -96,8 +96,8 @@ async fn limits_are_observed_then_enforced_and_hold_without_the_cluster() {
     assert!(world.cli(0, &["firewall", "status"]).await.contains("enforcing"));
 
     world.step("the replicas are killed and the proxy restarts");
-    for at in 0..3 {
-        world.cluster.replicas[at].process.kill().await.unwrap();
+    for replica in &mut world.cluster.replicas {
+        replica.process.kill().await.unwrap();
     }
     world.cluster.restart_proxy(ALICE).await.unwrap();
     wait_metric(&world, "mux_firewall_htlcs{state=\"forwarded\"} 2").await;
@@ -139,8 +139,8 @@ async fn a_proxy_without_a_cluster_takes_its_rules_from_its_file() {
     let (path, text) = (proxy.config.clone(), std::fs::read_to_string(&proxy.config).unwrap());
     let limit = format!("[[firewall_limits]]\nfrom = \"{FROM}\"\nto = \"{TO}\"\nmax_pending = 1\n");
     std::fs::write(&path, text.replace("[cluster]", "[firewall]\nenforce = true") + &limit).unwrap();
-    for at in 0..3 {
-        world.cluster.replicas[at].process.kill().await.unwrap();
+    for replica in &mut world.cluster.replicas {
+        replica.process.kill().await.unwrap();
     }
     world.cluster.restart_proxy(ALICE).await.unwrap();
     let local = ["firewall", "--proxy-config", path.to_str().unwrap()];

@@ -63,8 +63,8 @@ async fn payments_continue_after_all_replicas_or_a_proxy_are_killed_and_restarte
     let load = BackgroundPayments::start(&world);
     load.wait_for_more(SOME).await;
     world.step("all replicas are killed, and payments wait");
-    for at in 0..3 {
-        world.cluster.replicas[at].process.kill().await.unwrap();
+    for replica in &mut world.cluster.replicas {
+        replica.process.kill().await.unwrap();
     }
     for at in 0..3 {
         world.cluster.restart_replica(at).unwrap();

@@ -13,7 +13,6 @@ use muxd::macaroon::{Macaroon, expiry_caveat};
 use prost::Message as _;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
@@ -43,7 +42,7 @@ impl SlowRequest {
         let frame = Bytes::from([&[0][..], &length, &message.encode_to_vec()].concat());
         let body = StreamBody::new(Box::pin(futures::stream::once(async move {
             sleep(self.body_delay).await;
-            Ok::<_, Infallible>(http_body::Frame::data(frame))
+            Ok::<_, !>(http_body::Frame::data(frame))
         })));
         let mut request = http::Request::post(format!("https://localhost{SEND}"))
             .header("content-type", "application/grpc")

@@ -12,7 +12,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use mux_raft::network::InboundConnection;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio_rustls::server::TlsStream;
@@ -76,7 +75,7 @@ pub(super) async fn serve<Connection, ConnectionInfo>(
         async move {
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(about);
-            Ok::<_, Infallible>(rest.answer(request).await)
+            Ok::<_, !>(rest.answer(request).await)
         }
     });
     let mut server = http1::Builder::new();

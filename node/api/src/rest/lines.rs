@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Response};
 use futures::stream;
 use prost_reflect::DynamicMessage;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -55,7 +54,7 @@ impl Rest {
                         Err(status) => (RestError::from(status).line(), StreamState::Nothing),
                     },
                 };
-                Some((Ok::<_, Infallible>(line), next))
+                Some((Ok::<_, !>(line), next))
             }
         });
         let mut response = json(Body::from_stream(lines));

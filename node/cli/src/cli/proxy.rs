@@ -14,7 +14,6 @@ use muxd_replica::shutdown;
 use muxd_replica::telemetry;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sd_notify::NotifyState;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -157,7 +156,7 @@ async fn serve(args: &ProxyArgs) -> Result<Option<SignalRelay>, StartError> {
             biased;
             _ = &mut signal => None,
             proxy = Box::pin(become_active(&config, metrics.clone(), args.standby, parent.as_ref())) => proxy?,
-            never = reload_peer(args, &mut hangup), if args.standby == StandbyMode::Peer => match never {},
+            never = reload_peer(args, &mut hangup), if args.standby == StandbyMode::Peer => never,
         },
     };
     let Some(proxy) = proxy else { return Ok(None) };
@@ -201,7 +200,7 @@ async fn serve(args: &ProxyArgs) -> Result<Option<SignalRelay>, StartError> {
 }
 
 /// On SIGHUP, reloads a `--standby peer` process by re-executing the program. A standby has no state to hand over.
-async fn reload_peer(args: &ProxyArgs, hangup: &mut Signal) -> Infallible {
+async fn reload_peer(args: &ProxyArgs, hangup: &mut Signal) -> ! {
     loop {
         hangup.recv().await;
         let error = match ProxyConfig::load(&args.config, &args.overrides) {

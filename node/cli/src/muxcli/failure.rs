@@ -33,7 +33,6 @@ impl Failure {
     }
 
     /// Returns the process exit code for this failure.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.number())
     }

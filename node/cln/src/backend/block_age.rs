@@ -8,7 +8,6 @@ use crate::protocol::{BLOCK_METHOD, NOT_PERMITTED};
 use mux_machine::types::BlockHeight;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -78,7 +77,7 @@ impl Session {
     }
 
     /// Reads one block at a time, so that a slow chain backend gets no additional calls.
-    pub(super) async fn keep_reading_blocks(&self) -> Result<Infallible, Status> {
+    pub(super) async fn keep_reading_blocks(&self) -> Result<!, Status> {
         let mut wanted = self.wanted_block.subscribe();
         loop {
             let (height, known) = (*wanted.borrow_and_update(), *self.block_time.borrow());

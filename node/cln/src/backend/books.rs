@@ -7,7 +7,6 @@ use mux_proto::routerrpc::{FinalHtlcEvent, htlc_event::Event};
 use muxd_lightning::htlc::HtlcId;
 use serde::Deserialize;
 use serde_json::json;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -74,7 +73,7 @@ impl Session {
     }
 
     /// Saves the ledger on request. One write covers all changes that were made during the previous one.
-    pub(super) async fn keep_saving(&self) -> Result<Infallible, Status> {
+    pub(super) async fn keep_saving(&self) -> Result<!, Status> {
         loop {
             self.needs_save.notified().await;
             let (revision, encoded) = {
@@ -88,7 +87,7 @@ impl Session {
         }
     }
 
-    pub(super) async fn keep_checking(&self) -> Result<Infallible, Status> {
+    pub(super) async fn keep_checking(&self) -> Result<!, Status> {
         loop {
             let started = Instant::now();
             self.check().await?;

@@ -17,7 +17,6 @@ use mux_proto::routerrpc::{
 use muxd_front_node::adapter::{request_to_lnd, resolution_from_lnd};
 use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcAction, HtlcChanges, HtlcId, HtlcRequest};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
@@ -72,7 +71,7 @@ fn answer_for(action: HtlcAction) -> Answer {
 }
 
 impl Session {
-    pub(super) async fn follow_plugin(&self, mut inbox: PluginMessages) -> Result<Infallible, Status> {
+    pub(super) async fn follow_plugin(&self, mut inbox: PluginMessages) -> Result<!, Status> {
         loop {
             match inbox.next_event().await.ok_or_else(lost)? {
                 Event::Htlc(call, hook) => self.intercept_hook(call, hook).await?,
@@ -220,7 +219,7 @@ impl Session {
     pub(super) async fn follow_proxy(
         &self,
         mut responses: Streaming<ForwardHtlcInterceptResponse>,
-    ) -> Result<Infallible, Status> {
+    ) -> Result<!, Status> {
         let mut waiting = FuturesUnordered::new();
         loop {
             tokio::select! {

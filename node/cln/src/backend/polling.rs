@@ -11,7 +11,6 @@ use crate::rpc::{ListedHtlc, PeerChannel};
 use mux_proto::routerrpc::{ForwardFailEvent, htlc_event::Event};
 use muxd_lightning::htlc::HtlcId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -63,7 +62,7 @@ impl Session {
         }
     }
 
-    pub(super) async fn keep_polling(&self) -> Result<Infallible, Status> {
+    pub(super) async fn keep_polling(&self) -> Result<!, Status> {
         loop {
             self.needs_polling.notified().await;
             let (mut since, mut took) = (Instant::now(), Duration::ZERO);

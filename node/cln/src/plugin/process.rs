@@ -33,7 +33,6 @@ const USAGE: u8 = 64;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs the program `mux-cln-plugin`.
-#[must_use]
 pub fn main(version: &str) -> ExitCode {
     if std::env::var_os(STARTED_BY_CLN).is_none() || io::stdin().is_terminal() {
         if std::env::args_os().nth(1).is_some_and(|argument| argument == "--version") {

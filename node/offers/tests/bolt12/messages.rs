@@ -22,7 +22,6 @@ use muxd_offers::message::{
 use muxd_offers::request::refusal;
 use muxd_offers::transport::{reply_path, request_path, transport_key};
 use secp256k1::{PublicKey, SECP256K1};
-use std::convert::Infallible;
 
 struct Ldk(KeysManager);
 
@@ -41,7 +40,7 @@ impl Ldk {
         self.0.get_node_secret_key().public_key(SECP256K1)
     }
 
-    fn peel(&self, message: &OnionMessage) -> PeeledOnion<Infallible> {
+    fn peel(&self, message: &OnionMessage) -> PeeledOnion<!> {
         let packet = LengthReadable::read_from_fixed_length_buffer(&mut message.packet.as_slice()).unwrap();
         let message = msgs::OnionMessage { blinding_point: message.path_key, onion_routing_packet: packet };
         peel_onion_message(&message, SECP256K1, &self.0, self, &IgnoringMessageHandler {}).unwrap()

@@ -7,7 +7,6 @@ use crate::Proxy;
 use crate::handover_channel::{has_predecessor, own_command, relay_name};
 use crate::slot::InterceptorSlotHandle;
 use metrics::{Gauge, gauge};
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::process::ExitStatus;
@@ -49,7 +48,7 @@ pub async fn supervise(proxy: &Proxy, mode: StandbyMode, is_orphan: bool) {
     let listener = listen(&name).await;
     tokio::select! {
         () = serve(&listener, gauges, proxy.slot(), is_orphan) => {}
-        never = keep_spawning(&name), if mode == StandbyMode::Spawn => match never {},
+        never = keep_spawning(&name), if mode == StandbyMode::Spawn => never,
     }
 }
 
@@ -133,12 +132,12 @@ async fn track(
     false
 }
 
-async fn keep_spawning(name: &str) -> Infallible {
+async fn keep_spawning(name: &str) -> ! {
     if std::process::id() == 1 {
         tracing::warn!(
             "not starting a standby, because this process is PID 1 and its exit would kill the standby too; run two containers with `--standby peer` (docs/proxy.md)"
         );
-        return pending().await;
+        pending::<!>().await;
     }
     let mut delay = SPAWN_DELAY_MIN;
     loop {

@@ -4,7 +4,6 @@
 
 use super::hang::{CHECK_INTERVAL, HANG_TIMEOUT, HangDetector};
 use crate::slot::InterceptorSlotHandle;
-use std::convert::Infallible;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Instant;
@@ -15,7 +14,7 @@ const EXIT_FATAL: i32 = 70;
 
 /// Stops the thread when it is dropped.
 pub(super) struct Watchdog {
-    _stop: mpsc::Sender<Infallible>,
+    _stop: mpsc::Sender<!>,
 }
 
 impl Watchdog {

@@ -184,7 +184,7 @@ mod tests {
             min_final_cltv: 80,
             key_epoch: KEY_EPOCH,
         };
-        let label = Some(keys().secrets().label(address)).filter(|_| !address.is_empty());
+        let label = (!address.is_empty()).then(|| keys().secrets().label(address));
         let (secret, hash) = keys().secrets().issue_labelled(&terms, label, &mut rand::rng()).unwrap();
         Invoice {
             hash,

@@ -13,7 +13,6 @@ use mux_raft::clock::Clock;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Code;
@@ -302,7 +301,7 @@ async fn the_ip_caveat_of_a_forwarded_call_is_checked_against_the_callers_addres
     let admission = Admission::by_macaroon(bakery(), Arc::new(|_| false), Arc::new(StoppedClock));
     let macaroon = baked("invoices:write").with_caveat("ipaddr 10.1.2.3");
     for (from, code) in [(Some("10.1.2.3"), None), (Some("10.1.2.4"), Some("2")), (None, Some("2"))] {
-        let service = tower::service_fn(async |_| Ok::<_, Infallible>(Response::new(Body::empty())));
+        let service = tower::service_fn(async |_| Ok::<_, !>(Response::new(Body::empty())));
         let request = Request::post(CALL).header("macaroon", hex::encode(macaroon.to_bytes()));
         let mut request = request.body(()).unwrap();
         let from = from.map(|from| CallerAddress(from.parse().unwrap()));

@@ -9,7 +9,6 @@ use mux_proto::mux::proxy::v1::{ExchangeRequest, MessageTransport, MessageTransp
 use mux_raft::types::NodePubkey;
 use muxd_offers::transport::{request_path, transport_key};
 use secp256k1::PublicKey;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -35,7 +34,7 @@ impl OfferMessenger {
     }
 
     /// Serves one stream until it fails. The proxy then gives the unfinished requests to other replicas.
-    async fn exchange(self: &Arc<Self>, node: NodePubkey) -> Result<Infallible, MessagingError> {
+    async fn exchange(self: &Arc<Self>, node: NodePubkey) -> Result<!, MessagingError> {
         let (outbox, requests) = mpsc::channel(REQUESTS_MAX);
         tell(&outbox, ToProxy::Attach(self.transport(node)?)).await;
         let mut responses = self.setup.proxies.exchange(node, requests).await?;

@@ -283,7 +283,7 @@ impl AttemptTracker<'_> {
         match timeout(deadline, client.try_send(message, deadline)).await.ok()? {
             Ok(None) => return Some(Outcome::Failed(Cause::Unreachable.failure())),
             Ok(Some(response)) => {
-                let _permit = Some(permit).filter(|_| !response.metadata().contains_key(HOLDS_CALL));
+                let _permit = (!response.metadata().contains_key(HOLDS_CALL)).then_some(permit);
                 match self.follow(Verdict::NeedsCutoff, response.into_inner()).await {
                     Verdict::Ended(outcome) => return Some(outcome),
                     _ => self.doubt("the connection to the front node broke"),

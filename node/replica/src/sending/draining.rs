@@ -20,7 +20,9 @@ pub(super) struct SendPermits {
 impl SendPermits {
     /// Returns `None` once the replica is shutting down.
     pub(super) fn take(&self) -> Option<SendPermit> {
-        Some(self.force()).filter(|_| !self.tracker.is_closed())
+        // Before the check, so that a drain that begins in between waits for this permit.
+        let permit = self.force();
+        (!self.tracker.is_closed()).then_some(permit)
     }
 
     /// Returns a permit for work that no other replica can do.

@@ -19,7 +19,6 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::fmt::Arguments;
 use std::ops::Range;
 use std::sync::Arc;
@@ -308,7 +307,7 @@ impl MerchantWorkload {
         let paid = tokio::select! {
             biased;
             paid = Box::pin(self.payer.pay(&plan)) => paid,
-            never = Box::pin(self.resolve_hold(order)) => match never {},
+            never = Box::pin(self.resolve_hold(order)) => never,
         };
         let ends = paid.map(|id| self.ledger().payment(id).ends).unwrap_or_default();
         self.log(format_args!("{hash}: the payment in {parts} parts ends with {ends:?}"));
@@ -330,9 +329,9 @@ impl MerchantWorkload {
     }
 
     /// Waits until a hold invoice is accepted, and then settles or cancels it, again after each restore.
-    async fn resolve_hold(&self, order: &Order) -> Infallible {
+    async fn resolve_hold(&self, order: &Order) -> ! {
         if !matches!(order.kind, OrderKind::Hold | OrderKind::CanceledHold) {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         let (hash, settles) = (order.hash, order.kind == OrderKind::Hold);
         loop {

@@ -2,7 +2,6 @@
 //! simulated connection.
 
 use std::{
-    convert::Infallible,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -29,7 +28,7 @@ pub(super) struct ConnectionFaultService<S> {
 
 impl<S, In, Out> Service<http::Request<In>> for ConnectionFaultService<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Out>, Error = Infallible>,
+    S: Service<http::Request<Body>, Response = http::Response<Out>, Error = !>,
     S::Future: Send + 'static,
     In: http_body::Body<Data = Bytes> + Send + 'static,
     In::Error: Into<tonic::codegen::StdError>,
@@ -37,10 +36,10 @@ where
     Out::Error: Into<tonic::codegen::StdError>,
 {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(cx)
     }
 
@@ -81,7 +80,7 @@ fn reset() -> Status {
 }
 
 /// Waits until the connection is reset, and returns the error response.
-async fn until_reset(handle: &ConnHandle) -> Result<http::Response<Body>, Infallible> {
+async fn until_reset(handle: &ConnHandle) -> Result<http::Response<Body>, !> {
     handle.cut.cancelled().await;
     Ok(reset().into_http())
 }

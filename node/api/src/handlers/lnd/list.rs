@@ -14,7 +14,6 @@ use mux_proto::lndapi::lnrpc;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::model::InvoiceState;
 use prost::Message as _;
-use std::convert::Infallible;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
@@ -59,7 +58,7 @@ pub(super) fn send_attached_page(mut response: http::Response<Body>) -> http::Re
     let header = Bytes::from([&[0], length.to_be_bytes().as_slice()].concat());
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let frames = std::iter::once(header).chain(pieces).map(Frame::data).chain([Frame::trailers(trailers)]);
-    response.map(|_| Body::new(StreamBody::new(futures::stream::iter(frames.map(Ok::<_, Infallible>)))))
+    response.map(|_| Body::new(StreamBody::new(futures::stream::iter(frames.map(Ok::<_, !>)))))
 }
 
 pub(super) async fn list_invoices(

@@ -12,7 +12,6 @@ use muxd_common::input::duration;
 use muxd_common::input::identifier::parse_identifier;
 use muxd_common::input::payment_request::parse_foreign_invoice;
 use muxd_common::input::switch::switch;
-use std::convert::Infallible;
 
 /// `muxcli invoice …`
 #[derive(Debug, Subcommand)]
@@ -136,7 +135,7 @@ pub struct HoldArgs {
 pub struct PreimageArg(Result<Preimage, ParseHexError>);
 
 impl PreimageArg {
-    pub(in crate::muxcli) fn read(text: &str) -> Result<Self, Infallible> {
+    pub(in crate::muxcli) fn read(text: &str) -> Result<Self, !> {
         let digits = parse_identifier::<PaymentHash>(text);
         Ok(Self(digits.map(|digits| Preimage(digits.0))))
     }
