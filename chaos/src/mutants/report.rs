@@ -91,7 +91,7 @@ impl MutantsReport {
     pub(super) fn table(&self) -> Table {
         let mut table = Table::new();
         let header = ["Mutant", "Bug", "Violation", "Seed", "Seeds", "Time"];
-        table.load_preset(ASCII_MARKDOWN).set_header(header);
+        table.load_style(ASCII_MARKDOWN).set_header(header);
         for found in &self.mutants {
             let seed = found.seed.map_or_else(|| "–".to_owned(), |seed| seed.to_string());
             let how = match (&found.how, found.unsound.first(), found.errors.first()) {
@@ -109,7 +109,7 @@ impl MutantsReport {
 
     fn disk_table(&self) -> Table {
         let mut table = Table::new();
-        table.load_preset(ASCII_MARKDOWN).set_header(["Mutant", "Violation"]);
+        table.load_style(ASCII_MARKDOWN).set_header(["Mutant", "Violation"]);
         let sound = self.sound_on_disk.iter().map(|on_disk| ("none".to_owned(), on_disk));
         let mutants = self.mutants.iter();
         let mutants =

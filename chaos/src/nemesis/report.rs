@@ -165,7 +165,7 @@ impl NemesisReport {
 
     pub(super) fn print(&self, progress: &ProgressLog) {
         let mut table = Table::new();
-        table.load_preset(UTF8_FULL_CONDENSED);
+        table.load_style(UTF8_FULL_CONDENSED);
         table.set_header(["fault", "times", "skipped", "longest wait: n", "p50", "p95", "max"]);
         let dash = || "–".to_owned();
         let row = |cause: &str, times: String, left_out: String| {

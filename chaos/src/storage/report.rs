@@ -57,7 +57,7 @@ impl StorageReport {
 
     pub(super) fn print(&self, json: bool) {
         let mut table = Table::new();
-        table.load_preset(ASCII_MARKDOWN).set_header(["Fault", "times"]);
+        table.load_style(ASCII_MARKDOWN).set_header(["Fault", "times"]);
         for (kind, times) in &self.rounds {
             table.add_row([kind.text().to_owned(), times.to_string()]);
         }

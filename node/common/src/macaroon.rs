@@ -4,7 +4,7 @@
 //! section and the signature. A field consists of a varint type, a varint length and the data. A zero byte ends a
 //! section.
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;

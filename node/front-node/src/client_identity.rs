@@ -2,7 +2,6 @@
 
 use mux_raft_io::text_file;
 use parking_lot::Mutex;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -45,6 +44,6 @@ impl ClientIdentity {
         let key = tokio::fs::read(key).await.ok()?;
         let chain = CertificateDer::pem_slice_iter(&text_file::pem(&cert)).collect::<Result<_, _>>().ok()?;
         let key = PrivateKeyDer::from_pem_slice(&text_file::pem(&key)).ok()?;
-        CertifiedKey::from_der(chain, key, &ring::default_provider()).ok()
+        CertifiedKey::from_der(chain, key, &mux_raft_io::crypto_provider()).ok()
     }
 }

@@ -17,7 +17,7 @@ use mux_raft_io::text_file;
 use renewal::RefusedRenewal;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -61,7 +61,7 @@ impl PinnedCertificates {
         }
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(pins.iter().filter(|pin| is_authority(pin)).cloned());
-        Ok(Self { pins, authorities, provider: Arc::new(ring::default_provider()) })
+        Ok(Self { pins, authorities, provider: Arc::new(mux_raft_io::crypto_provider()) })
     }
 
     /// Builds an HTTP/2 client configuration that uses this verifier.

@@ -201,7 +201,7 @@ impl ProxyConfig {
             metrics: reader.section(&mut given, "metrics"),
             log: reader.section(&mut given, "log"),
         };
-        let has_firewall = ["firewall", "firewall_limits"].iter().any(|name| given.contains_key(*name));
+        let has_firewall = ["firewall", "firewall_limits"].iter().any(|name| given.contains_key(name));
         let (firewall, mut wrong) =
             FirewallConfig::read(&mut reader, &mut given, file, config.cluster.is_some());
         let dirs = (base, firewall.state_dir.as_path());

@@ -76,7 +76,7 @@ fn parse(text: &str) -> Option<BootstrapMarker> {
     let (date, time) = (until.date?, until.time?);
     let date =
         Date::from_calendar_date(i32::from(date.year), Month::try_from(date.month).ok()?, date.day).ok()?;
-    let until = date.with_hms(time.hour, time.minute, time.second).ok()?.as_utc();
+    let until = date.with_hms(time.hour, time.minute, time.second.unwrap_or(0)).ok()?.as_utc();
     let valid_until_ms = u64::try_from(until.unix_timestamp()).ok()?.checked_mul(1_000)?;
     Some(BootstrapMarker { id, valid_until_ms })
 }

@@ -1,5 +1,7 @@
 //! Encrypts and decrypts backups in the format of `age` (age-encryption.org), with X25519 keys.
 
+#![expect(deprecated, reason = "age prefers post-quantum keys, but existing X25519 keys must keep working")]
+
 use age::stream::{StreamReader, StreamWriter};
 use age::x25519::{Identity, Recipient};
 use age::{DecryptError, Decryptor, Encryptor};
@@ -25,7 +27,7 @@ impl PublicKeys {
     /// Parses the values of `--recipient`. An error does not quote the value, which may be a private key.
     pub(super) fn parse(texts: &[String]) -> anyhow::Result<Self> {
         let parse = |(text, number): (&String, u32)| {
-            text.trim().parse().map_err(|_| {
+            text.trim().to_ascii_lowercase().parse().map_err(|_| {
                 anyhow!(
                     "--recipient: value {number} is not an X25519 recipient of age: pass the public key (age1…) that \
                      `age-keygen -y` prints"
@@ -106,7 +108,8 @@ fn read_identities(path: &Path) -> anyhow::Result<Vec<Identity>> {
     } else {
         PIPED_IDENTITY.get_or_init(read).as_ref().map_err(|error| wrong(error))?.clone()
     };
-    let keys: Vec<Identity> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();
+    let parse = |line: &str| Zeroizing::new(line.trim().to_ascii_uppercase()).parse().ok();
+    let keys: Vec<Identity> = text.lines().filter_map(parse).collect();
     if keys.is_empty() {
         return Err(wrong(&format!(
             "no line is a valid {IDENTITY_PREFIX}1… key: pass the file that `age-keygen` wrote"

@@ -7,7 +7,6 @@ use crate::text_file::why_no_pem;
 use anyhow::{Context as _, anyhow};
 use futures::FutureExt as _;
 use parking_lot::RwLock;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -103,7 +102,7 @@ impl ServerTls {
 fn config(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> anyhow::Result<ServerConfig> {
     let chain = certificates(cert).context("certificate")?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| anyhow!("key: {}", why_no_pem(&error)))?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crate::crypto_provider());
     let builder =
         ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let builder = match client_ca {
@@ -262,7 +261,7 @@ mod tests {
 
         let mut roots = RootCertStore::empty();
         roots.add(cert.der().clone()).unwrap();
-        let config = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = rustls::ClientConfig::builder_with_provider(Arc::new(crate::crypto_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

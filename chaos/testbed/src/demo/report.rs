@@ -12,7 +12,7 @@ const SHOWN_MAX: usize = 20;
 pub(super) fn summary(progress: &ProgressLog, outcome: &DemoResult, cluster: &Cluster, files_stay: bool) {
     let totals = &outcome.totals;
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     let mut row = |what: &str, value: String| {
         table.add_row([what.to_owned(), value]);
     };

@@ -10,7 +10,7 @@ use chacha20::{
     ChaCha20,
     cipher::{KeyIvInit as _, StreamCipher as _},
 };
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use mux_raft::types::{BlockHeight, Msat, NodePubkey, PaymentHash, PaymentSecret};
 use muxd_lightning::onion::payer::{Onion, PayloadBuilder, build_onion};
 use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey};

@@ -9,7 +9,6 @@ use mux_raft_io::TlsPaths;
 use mux_raft_io::text_file;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
@@ -100,7 +99,7 @@ impl FileChecker {
                 return None;
             }
         };
-        match CertifiedKey::from_der(chain.clone(), der, &ring::default_provider()) {
+        match CertifiedKey::from_der(chain.clone(), der, &mux_raft_io::crypto_provider()) {
             Ok(_) => Some(chain),
             Err(rustls::Error::InconsistentKeys(_)) => {
                 let wrong =
@@ -172,7 +171,7 @@ pub fn wrong_issuer(ca: &CertificateChain, own: &CertificateChain, id: u64) -> O
     for certificate in ca {
         roots.add(certificate.clone()).ok()?;
     }
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(mux_raft_io::crypto_provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()?;
     let name = format!("replica-{id}.{}", TlsPaths::DEFAULT_DOMAIN);
     let server = ServerName::try_from(name.clone()).ok()?;

@@ -19,7 +19,7 @@ impl Purpose {
     pub(crate) fn sign(self, key: &[u8], message: &[u8]) -> anyhow::Result<Vec<u8>> {
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| anyhow!(why_no_pem(&error)))?;
         let key = ring::sign::any_supported_type(&key)?;
-        let schemes = ring::default_provider().signature_verification_algorithms.supported_schemes();
+        let schemes = mux_raft_io::crypto_provider().signature_verification_algorithms.supported_schemes();
         let signer = key.choose_scheme(&schemes).context("the type of the key is not supported")?;
         Ok(signer.sign(&self.signed_bytes(message))?)
     }

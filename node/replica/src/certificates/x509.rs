@@ -4,7 +4,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use mux_raft::machine::recovery::TlsIssuers;
 use mux_raft::text_file;
-use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
@@ -120,7 +119,7 @@ impl Certificate {
 
     /// Returns whether this certificate's key made the signature.
     pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
-        let algorithms = ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = mux_raft_io::crypto_provider().signature_verification_algorithms.all;
         algorithms.iter().any(|algorithm| algorithm.verify_signature(&self.key, message, signature).is_ok())
     }
 

@@ -24,10 +24,9 @@ impl Default for Monitoring {
 
 pub(super) fn read(reader: &mut ConfigReader<'_>, given: &mut Dict) -> Monitoring {
     if let Ok(sat) = std::env::var(CHART_VARIABLE)
-        && let Value::Dict(_, section) =
-            given.entry("monitoring".into()).or_insert_with(|| Dict::new().into())
+        && let Value::Dict(_, section) = given.entry("monitoring").or_insert_with(Dict::new)
     {
-        section.entry("min_receivable_sat".into()).or_insert_with(|| sat.into());
+        section.entry("min_receivable_sat").or_insert(sat);
     }
     reader.section(given, "monitoring")
 }

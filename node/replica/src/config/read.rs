@@ -55,18 +55,18 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
     security.definition.has_webhook_networks =
         given.get("webhooks").is_some_and(|webhooks| webhooks.find_ref("allow").is_some());
     if let Some(Value::Dict(_, cluster)) = given.get_mut("cluster") {
-        let zone: Dict = cluster.remove_entry("initial_zone").into_iter().collect();
+        let zone = split_off(cluster, "initial_zone");
         security.definition.initial_zone =
             reader.table::<InitialZone>("cluster", zone, &Dict::new()).initial_zone;
     }
     if let Some(Value::Dict(_, webhooks)) = given.get_mut("webhooks") {
-        let proxy: Dict = webhooks.remove_entry("proxy").into_iter().collect();
+        let proxy = split_off(webhooks, "proxy");
         security.definition.webhook_proxy =
             reader.table::<WebhookProxy>("webhooks", proxy, &Dict::new()).proxy;
     }
     if is_command_given && let Some(Value::Dict(_, cluster)) = given.get_mut("cluster") {
         // The file is not read then, but its directory is where the bootstrap marker is looked for.
-        cluster.entry("seed_file".into()).or_insert_with(|| "seed".into());
+        cluster.entry("seed_file").or_insert("seed");
     }
     let config = Config {
         cluster: reader.section(&mut given, "cluster"),
@@ -124,9 +124,14 @@ fn front_nodes(reader: &mut ConfigReader<'_>, nodes: Option<Value>) -> Vec<Front
         let mut endpoints = Vec::new();
         if let Some(list) = given.remove("endpoints") {
             endpoints = reader.blocks(&format!("{path}.endpoints"), Some(list), &endpoint_model);
-            given.insert("endpoints".into(), Vec::<Value>::new().into());
+            given.insert("endpoints", Vec::<Value>::new());
         }
         read.push(FrontNode { endpoints, ..reader.table(&path, given, &model) });
     }
     read
+}
+
+/// Moves `key`, if it is set, into a table of its own.
+fn split_off(table: &mut Dict, key: &str) -> Dict {
+    table.remove(key).map(|value| (key.to_owned(), value)).into_iter().collect()
 }

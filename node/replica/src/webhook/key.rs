@@ -4,7 +4,7 @@
 use crate::credentials::ValidKeys;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use mux_raft::types::ApplicationId;
 use muxd_lightning::keys::ClusterKeys;
 use sha2::Sha256;

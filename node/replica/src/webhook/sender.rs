@@ -23,7 +23,6 @@ use mux_raft_io::connect::{alternate, race};
 use muxd_common::public_ip::{is_public, reached};
 use muxd_common::task;
 use parking_lot::Mutex;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -196,7 +195,7 @@ impl Sender {
                     .map_err(|error| format!("a certificate in the file cannot be used: {error}"))?;
             }
         }
-        let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ClientConfig::builder_with_provider(Arc::new(mux_raft_io::crypto_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots)

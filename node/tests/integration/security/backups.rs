@@ -1,5 +1,7 @@
 //! Encrypted backups and receipts.
 
+#![expect(deprecated, reason = "backups are encrypted to X25519 keys")]
+
 use super::{CONFIG, SingleReplica};
 use age::secrecy::ExposeSecret as _;
 use age::x25519::Identity;
@@ -33,6 +35,9 @@ fn an_encrypted_backup_is_inspected_and_restored_with_a_recipients_identity() {
         refused.is(code, "pass the public key");
         assert!(!refused.text.contains(&secret) && !replica.path("b").exists());
     }
+    // A key works in upper and in lower case.
+    let second = second.to_uppercase();
+    fs::write(replica.path("lower.key"), secret.to_lowercase()).unwrap();
     replica
         .run(&format!("MUXCLI_BACKUP_RECIPIENTS={first},{second} muxcli --config {CONFIG} backup save b"))
         .is(0, "verified");
@@ -43,6 +48,7 @@ fn an_encrypted_backup_is_inspected_and_restored_with_a_recipients_identity() {
     fs::write(replica.path("foreign"), foreign).unwrap();
     for (arguments, code, part) in [
         ("b --identity first.key", 0, "verified"),
+        ("b --identity lower.key", 0, "verified"),
         ("b", 1, "b is encrypted: pass --identity"),
         ("b --identity other.key", 1, "is not encrypted to a key in other.key"),
         ("b --identity api.pem", 1, "age-keygen"),

@@ -6,7 +6,6 @@
 use super::TlsMaterial;
 use crate::consensus::HandshakeFailure;
 use crate::types::ReplicaId;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error, RootCertStore};
@@ -55,7 +54,7 @@ impl TlsMaterial {
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem.ca).map_while(Result::ok));
         let chain = CertificateDer::pem_slice_iter(&pem.cert).map_while(Result::ok).collect();
         let key = PrivateKeyDer::from_pem_slice(&pem.key).ok()?;
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(mux_raft_io::crypto_provider()));
         let builder = builder.with_safe_default_protocol_versions().ok()?.with_root_certificates(roots);
         builder.with_client_auth_cert(chain, key).ok()
     }

@@ -1,6 +1,6 @@
 //! The first-party caveats that a client has added to a macaroon, in the version 2 format of libmacaroons.
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 

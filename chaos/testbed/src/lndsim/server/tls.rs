@@ -92,7 +92,7 @@ fn read(dir: &Path) -> Result<(TlsAcceptor, String), StartError> {
     let pem = std::fs::read_to_string(dir.join(CERT_FILE)).map_err(StartError::Disk)?;
     let cert = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(StartError::certificate)?;
     let key = PrivateKeyDer::from_pem_file(dir.join(KEY_FILE)).map_err(StartError::certificate)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(mux_raft_io::crypto_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS12, &rustls::version::TLS13])
         .map_err(StartError::certificate)?

@@ -2,6 +2,7 @@
 
 use super::local;
 use crate::muxcli::Failure;
+use digest_io::IoWrapper;
 use mux_proto::mux::v1::ConfirmBackupRequest;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -22,10 +23,10 @@ pub(super) struct Receipt {
 
 impl Receipt {
     pub(super) fn of(path: &Path, backup: ConfirmBackupRequest) -> Result<Self, Failure> {
-        let mut hasher = Sha256::new();
+        let mut hasher = IoWrapper(Sha256::new());
         let bytes = File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
         let bytes = bytes.map_err(|error| local(path, &error))?;
-        Ok(Self { sha256: hex::encode(hasher.finalize()), bytes, backup })
+        Ok(Self { sha256: hex::encode(hasher.0.finalize()), bytes, backup })
     }
 
     /// Writes the receipt. Replaces only another receipt, so that a wrong path cannot destroy a backup.

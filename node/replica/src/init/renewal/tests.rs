@@ -238,7 +238,7 @@ impl TestCluster {
 fn accepts(trusted: &[u8], chain: &[u8], name: &str) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(trusted).map(Result::unwrap));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(mux_raft_io::crypto_provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain).map(Result::unwrap).collect();
     let name = ServerName::try_from(name).unwrap();
