@@ -30,7 +30,10 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       # Without micromamba, the stage would compile its tools.
       - uses: mamba-org/setup-micromamba@v2
@@ -63,6 +66,17 @@ jobs:
         with:
           # The upgrade stage builds the previous release.
           fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      - uses: actions/setup-go@v5
+        if: matrix.stage == 'applications'
+        with:
+          go-version: "1.27"
+          cache: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
       # Network namespaces and loop devices need root.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.stage }}

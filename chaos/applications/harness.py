@@ -10,9 +10,7 @@ import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 # Bypasses any HTTP proxy that the environment sets.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -20,7 +18,7 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PORTS = iter(random.sample(range(10_500, 11_000), 500))
 
 
-def until(what: str, condition: Callable[[], T | None], seconds: float = 180) -> T:
+def until[T](what: str, condition: Callable[[], T | None], seconds: float = 180) -> T:
     """Returns the condition's first true value. The default covers the 90 s that a lost request can stay in doubt."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):

@@ -40,16 +40,26 @@ def installed(name: str, pins: bytes, install: Callable[[Path], None]) -> Path:
     return directory
 
 
-def python_packages(name: str) -> Path:
-    if sys.version_info[:2] not in ((3, 11), (3, 12)):
-        raise MissingTool("the pinned packages need Python 3.11 or 3.12")
+def application_python() -> str:
+    """Returns the interpreter for LNbits and Nutshell, whose pinned packages do not support the one that runs this test."""
+    for name in ("python3.12", "python3.11"):
+        # A version manager also puts versions on the PATH that it refuses to run.
+        if shutil.which(name):
+            found = subprocess.run([name, "-c", "import sys; print(sys.executable)"], capture_output=True, text=True)
+            if found.returncode == 0:
+                return found.stdout.strip()
+    raise MissingTool("LNbits and Nutshell need python3.12 or python3.11 on the PATH")
+
+
+def python_packages(name: str, python: str) -> Path:
     wanted = HERE / f"requirements-{name}.txt"
 
     def install(directory: Path) -> None:
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", "--no-deps"]
-        subprocess.run([*pip, "--root-user-action=ignore", f"--target={directory}", f"--requirement={wanted}"], check=True)
+        pip = [sys.executable, "-m", "pip", f"--python={python}", "install", "--quiet", "--disable-pip-version-check"]
+        options = ["--no-compile", "--no-deps", "--root-user-action=ignore", f"--target={directory}"]
+        subprocess.run([*pip, *options, f"--requirement={wanted}"], check=True)
 
-    return installed(name, wanted.read_bytes(), install)
+    return installed(name, python.encode() + wanted.read_bytes(), install)
 
 
 def boltz_packages() -> Path:

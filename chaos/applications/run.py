@@ -20,7 +20,7 @@ from boltz_client import check_boltz
 from harness import Backend, free_port
 from lnbits_account import LnbitsAccount
 from nutshell_account import NutshellAccount
-from programs import TARGET, MissingTool, python_packages, serving
+from programs import TARGET, MissingTool, application_python, python_packages, serving
 from scenario import PAYMENT_MAX_SAT, Scenario
 from testbed import Testbed, running_testbed
 from user import User
@@ -30,16 +30,16 @@ ACCOUNTS: dict[str, type[LnbitsAccount | NutshellAccount]] = {"lnbits": LnbitsAc
 
 @contextlib.contextmanager
 def running_users(testbed: Testbed) -> Iterator[list[User]]:
-    cluster, users = testbed.cluster, []
+    cluster, users, python = testbed.cluster, [], application_python()
     with contextlib.ExitStack() as running:
         for name, account in ACCOUNTS.items():
-            packages, data, port = python_packages(name), testbed.directory / name, free_port()
+            packages, data, port = python_packages(name, python), testbed.directory / name, free_port()
             data.mkdir()
             cluster.add_application(name, PAYMENT_MAX_SAT)
             backend = Backend(f"https://127.0.0.1:{testbed.balancer.port}", cluster.tls_cert, str(cluster.macaroon(name)))
             environment = account.environment(backend, data) | testbed.environment | {"HOME": str(data)}
             # -S hides the system's packages. LNbits looks for its static files below the working directory.
-            command = [sys.executable, "-S", "-m", "uvicorn", account.ASGI_APP, "--host=127.0.0.1", f"--port={port}"]
+            command = [python, "-S", "-m", "uvicorn", account.ASGI_APP, "--host=127.0.0.1", f"--port={port}"]
             url = f"http://127.0.0.1:{port}"
             running.enter_context(serving(command, packages, environment, data.with_suffix(".log"), url + account.READY_PATH))
             users.append(User(name, account(url), cluster))

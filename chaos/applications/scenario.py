@@ -5,7 +5,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from harness import State, T, until
+from harness import State, until
 from testbed import Testbed
 from user import User
 
@@ -34,7 +34,7 @@ class Scenario:
             lines.append(f"{user.name}: {user.compare_books()}; {count} withdrawals were in flight during {ROUNDS} kills")
         return "\n".join([*lines, self._compare_ledger()])
 
-    def _each(self, action: Callable[[User], T]) -> dict[User, T]:
+    def _each[T](self, action: Callable[[User], T]) -> dict[User, T]:
         """Runs an action for both users at the same time."""
         with ThreadPoolExecutor() as pool:
             return dict(zip(self._users, pool.map(action, self._users), strict=True))

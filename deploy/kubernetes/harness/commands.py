@@ -6,9 +6,7 @@ import subprocess
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TypeVar
 
-T = TypeVar("T")
 Argument = str | int | Path
 
 
@@ -38,7 +36,7 @@ def run(*command: Argument, stdin: str = "", env: Mapping[str, str] | None = Non
     return result.stdout
 
 
-def until(description: str, condition: Callable[[], T | None], seconds: float = 120, interval: float = 1) -> T:
+def until[T](description: str, condition: Callable[[], T | None], seconds: float = 120, interval: float = 1) -> T:
     """Polls until the condition returns a true value, and returns that value. A failed command counts as false."""
     deadline = time.monotonic() + seconds
     while True:

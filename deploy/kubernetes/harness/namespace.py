@@ -23,7 +23,7 @@ class Namespace:
     With `lnd_namespace`, it has only the Secrets, and uses the nodes and the toolbox of that namespace.
     """
 
-    def __init__(self, settings: Settings, directory: Path, lnd_namespace: "Namespace | None" = None) -> None:
+    def __init__(self, settings: Settings, directory: Path, lnd_namespace: Namespace | None = None) -> None:
         self.settings, self.directory = settings, directory
         self.lnd_namespace: Namespace = lnd_namespace or self
         self.name = f"mux-test-{secrets.token_hex(4)}"
@@ -33,7 +33,7 @@ class Namespace:
         self.front_nodes: list[Manifest] = []
 
     @contextlib.contextmanager
-    def created(self) -> Iterator["Namespace"]:
+    def created(self) -> Iterator[Namespace]:
         self.kubectl("create", "namespace", self.name)
         try:
             self._prepare()

@@ -24,7 +24,7 @@ class Prometheus:
         self._address = f"127.1.{secrets.randbelow(250)}.{1 + secrets.randbelow(250)}:9090"
 
     @contextlib.contextmanager
-    def running(self, rules: Path, directory: Path) -> Iterator["Prometheus"]:
+    def running(self, rules: Path, directory: Path) -> Iterator[Prometheus]:
         targets = directory / "targets.json"
         config = {
             "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
