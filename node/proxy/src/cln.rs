@@ -67,7 +67,10 @@ impl ClnConfig {
 
 /// Creates the directory with all its files, or nothing.
 fn create_credentials(dir: &Path) -> io::Result<()> {
-    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(io::Error::other)?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
+    let certificate = rcgen::CertificateParams::new(["localhost".to_owned()])
+        .and_then(|params| params.self_signed(&key))
+        .map_err(io::Error::other)?;
     // The proxy compares the whole macaroon, so it needs no root key.
     let macaroon = Macaroon::new(&rand::random(), "muxd proxy", rand::random::<[u8; 16]>().into());
     let draft = dir.with_extension(format!("{:08x}.new", rand::random::<u32>()));
@@ -76,8 +79,8 @@ fn create_credentials(dir: &Path) -> io::Result<()> {
         let mut file = File::options().write(true).create_new(true).mode(mode).open(draft.join(name))?;
         file.write_all(bytes).and_then(|()| file.sync_all())
     };
-    let created = write(TLS_CERT, 0o644, identity.cert.pem().as_bytes())
-        .and_then(|()| write(TLS_KEY, 0o600, identity.signing_key.serialize_pem().as_bytes()))
+    let created = write(TLS_CERT, 0o644, certificate.pem().as_bytes())
+        .and_then(|()| write(TLS_KEY, 0o600, key.serialize_pem().as_bytes()))
         .and_then(|()| write(MACAROON, 0o640, &macaroon.to_bytes()))
         .and_then(|()| File::open(&draft)?.sync_all())
         .and_then(|()| fs::rename(&draft, dir));
@@ -106,7 +109,10 @@ mod tests {
         let cln = load(&dir, text).unwrap().lnd.cln.unwrap();
         assert!(cln.lacks_credentials());
         assert_eq!(cln.macaroon().unwrap(), cln.macaroon().unwrap());
-        std::fs::remove_file(load(&dir, text).unwrap().lnd.tls_key).unwrap();
+        let file = load(&dir, text).unwrap().lnd.tls_key;
+        let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(&file).unwrap()).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        std::fs::remove_file(file).unwrap();
         assert!(load(&dir, text).unwrap_err().to_string().contains("cln.credentials_dir"));
     }
 

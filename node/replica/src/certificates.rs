@@ -20,3 +20,8 @@ pub use x509::{Certificate, to_pem};
 
 /// The most predecessors that a Raft CA stays linked to. rustls accepts six intermediate certificates.
 pub(crate) const PREDECESSORS_MAX: usize = 5;
+
+/// Generates a key on P-256, the curve of LND's own certificate, which its clients therefore support.
+pub(crate) fn new_key() -> Result<rcgen::KeyPair, rcgen::Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}

@@ -1,9 +1,9 @@
 //! Reports a replica's certificates, and carries out the Raft CA's orders. Everything here blocks.
 
-use super::PREDECESSORS_MAX;
 use super::signature::Purpose;
 use super::store::{CertificateStore, Slot};
 use super::x509::{Certificate, issuers_of, to_pem};
+use super::{PREDECESSORS_MAX, new_key};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use mux_proto::mux::v1::{
@@ -74,7 +74,7 @@ impl CertificateInstaller {
         let [raft_cert, raft_ca, api_cert, client_ca] =
             [raft_cert, raft_ca, api_cert, client_ca].map(|pem| to_pem(&Certificate::all_in(&pem)));
         let challenge = Bytes::copy_from_slice(&rand::random::<[u8; 16]>());
-        let (raft_key, api_key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let (raft_key, api_key) = (new_key()?, new_key()?);
         let one_time_key = OneTimeKey::generate();
         let report = CertificateReport {
             raft_ca,

@@ -6,7 +6,7 @@
 
 use super::InitError;
 use crate::certificates::{
-    API_CA_PREFIX, Certificate, FIRST_RAFT_CA_SUFFIX, PREDECESSORS_MAX, RAFT_CA_PREFIX, to_pem,
+    API_CA_PREFIX, Certificate, FIRST_RAFT_CA_SUFFIX, PREDECESSORS_MAX, RAFT_CA_PREFIX, new_key, to_pem,
 };
 use mux_raft::replica::TlsPaths;
 use rcgen::{
@@ -52,21 +52,21 @@ pub(super) struct CertificateAuthority {
 impl CertificateAuthority {
     /// Creates the first Raft CA of a cluster.
     pub(super) fn new(cluster: &str) -> Result<Self, InitError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let cert = authority_params(&format!("{cluster}{FIRST_RAFT_CA_SUFFIX}"))?.self_signed(&key)?.pem();
         Self::load(&cert, &Zeroizing::new(key.serialize_pem()))
     }
 
     /// Creates an API CA.
     pub(super) fn for_api() -> Result<Self, InitError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let cert = authority_params(&unique_name(API_CA_PREFIX))?.self_signed(&key)?.pem();
         Self::load("", &Zeroizing::new([key.serialize_pem(), cert].concat()))
     }
 
     /// Creates the next Raft CA. Its CA file also lists the CAs of this one's.
     pub(super) fn successor(&self) -> Result<Self, InitError> {
-        let (key, mut params) = (KeyPair::generate()?, authority_params(&unique_name(RAFT_CA_PREFIX))?);
+        let (key, mut params) = (new_key()?, authority_params(&unique_name(RAFT_CA_PREFIX))?);
         let cert = params.self_signed(&key)?.pem();
         // The cross-certificates of later CAs come below this one.
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -153,7 +153,7 @@ impl CertificateAuthority {
     }
 
     fn issue_with_new_key(&self, name: &str, hosts: Vec<String>) -> Result<PemKeyPair, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(PemKeyPair {
             cert: self.issue(name, hosts, &key.subject_public_key_info())?,
             key: key.serialize_pem(),
@@ -184,7 +184,7 @@ impl CertificateAuthority {
 
 /// Creates an API certificate for a cluster without an API CA. It is *not* a CA certificate, which rustls would reject.
 pub(super) fn self_signed_api_certificate(cluster: &str, hosts: Vec<String>) -> Result<PemKeyPair, Error> {
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let cert = leaf_params(&format!("{cluster} API"), hosts)?.self_signed(&key)?;
     Ok(PemKeyPair { cert: cert.pem(), key: key.serialize_pem() })
 }

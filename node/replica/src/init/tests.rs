@@ -66,6 +66,17 @@ fn init_writes_a_valid_configuration_for_every_replica() {
 }
 
 #[test]
+fn every_key_is_on_the_curve_that_lnd_uses() {
+    let (_dir, plan) = temporary_plan();
+    let written = write_cluster(&plan).unwrap();
+    let config = Config::load(&written.replicas[0].config, &[]).unwrap();
+    for file in [written.ca_key, plan.dir.join(pki::API_CA_KEY), config.raft.tls_key, config.api.tls_key] {
+        let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(file).unwrap()).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+}
+
+#[test]
 fn a_commented_out_section_is_enabled_when_one_of_its_keys_is_set() {
     let (_dir, mut plan) = temporary_plan();
     plan.settings = vec![("webhooks.allow".into(), "[\"10.0.0.0/8\"]".into())];

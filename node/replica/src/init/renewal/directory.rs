@@ -8,7 +8,9 @@ mod shared_certificate;
 
 use super::{ApiIssuer, RenewalMode};
 use crate::certificates::signature::Purpose;
-use crate::certificates::{API_CA_PREFIX, Certificate, PUBLIC_MODE, SECRET_MODE, replace_file, to_pem};
+use crate::certificates::{
+    API_CA_PREFIX, Certificate, PUBLIC_MODE, SECRET_MODE, new_key, replace_file, to_pem,
+};
 use crate::credentials::KEY_FILE;
 use crate::init::add_replica::read;
 use crate::init::pki::{API_CA_CERT, API_CA_KEY, CertificateAuthority};
@@ -313,7 +315,7 @@ impl ClusterDirectory {
                 if old.is_issued_by(&self.raft_ca.own) {
                     replace_file(&raft, &self.raft_ca.renew(&old, &old.key_info)?, PUBLIC_MODE)?;
                 } else if self.is_replacing() {
-                    let key = KeyPair::generate()?;
+                    let key = new_key()?;
                     replace_pair(&raft, &self.raft_ca.renew(&old, &key.subject_public_key_info())?, &key)?;
                 }
             }

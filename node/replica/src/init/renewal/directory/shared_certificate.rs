@@ -1,7 +1,7 @@
 //! The one API certificate that all replicas present, because some clients compare the whole chain with `api.pem`.
 
 use super::{ClusterDirectory, VerifiedReport, replace_pair};
-use crate::certificates::{Certificate, PUBLIC_MODE, replace_file};
+use crate::certificates::{Certificate, PUBLIC_MODE, new_key, replace_file};
 use crate::init::ApiIssuer;
 use crate::init::add_replica::read;
 use anyhow::Context as _;
@@ -37,7 +37,7 @@ impl ClusterDirectory {
         let key = match stored.min_by_key(|(leaf, _)| !self.suits(leaf, &names)) {
             Some((_, key)) => Some(key),
             None if own.iter().all(|leaf| self.may_keep_key(leaf) && leaf.key_info == first.key_info) => None,
-            None => Some(KeyPair::generate()?),
+            None => Some(new_key()?),
         };
         let key_info = key.as_ref().map_or_else(|| first.key_info.clone(), KeyPair::subject_public_key_info);
         let chain = self.api_chain(&key_info, names, &own)?;
