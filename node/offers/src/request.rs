@@ -152,8 +152,7 @@ fn pay_info(path: &PaymentPath) -> Vec<u8> {
     info.encode()
 }
 
-/// Returns the `invoice_error` that tells the payer `reason`. LDK's own type is not used, because it writes a length
-/// prefix that BOLT 12 does not have.
+/// Returns the `invoice_error` that tells the payer `reason`.
 #[must_use]
 pub fn refusal(reason: &str) -> Contents {
     Contents::InvoiceError(TlvStream::default().with(fields::ERROR_TEXT, reason).encode())

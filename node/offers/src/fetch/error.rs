@@ -2,8 +2,7 @@
 
 use crate::fields;
 use crate::signature::Violation;
-use lightning::offers::invoice_error::InvoiceError;
-use lightning::util::ser::Readable;
+use lightning::util::ser::{BigSize, Readable};
 use muxd_common::input::shown;
 use muxd_lightning::keys::Network;
 use muxd_lightning::onion::message::TlvStream;
@@ -71,13 +70,17 @@ pub enum FetchError {
 }
 
 impl FetchError {
-    /// Reads an `invoice_error` in BOLT 12's encoding, or in LDK's, which has a length prefix.
+    /// Reads an `invoice_error` in BOLT 12's encoding, or with the length prefix that LDK 0.2.7 and earlier write.
     pub(super) fn refused(bytes: &[u8]) -> Self {
-        let standard =
-            || Some(String::from_utf8_lossy(TlvStream::decode(bytes)?.get(fields::ERROR_TEXT)?).into_owned());
-        let mut rest = bytes;
-        let prefixed = <InvoiceError as Readable>::read(&mut rest).ok().filter(|_| rest.is_empty());
-        let reason = prefixed.map(|error| error.message.0).or_else(standard).unwrap_or_default();
+        let text = |stream: &[u8]| {
+            Some(String::from_utf8_lossy(TlvStream::decode(stream)?.get(fields::ERROR_TEXT)?).into_owned())
+        };
+        let prefixed = || {
+            let mut rest = bytes;
+            let BigSize(length) = Readable::read(&mut rest).ok()?;
+            text(rest).filter(|_| length == rest.len() as u64)
+        };
+        let reason = text(bytes).or_else(prefixed).unwrap_or_default();
         Self::Refused(shown::line(&shorten(&reason)).into_owned())
     }
 }

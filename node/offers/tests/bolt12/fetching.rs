@@ -174,6 +174,9 @@ fn an_invoice_error_is_parsed_in_both_encodings_and_its_text_is_escaped_and_keep
     let (tea, request) = ("茶".repeat(42), "q7".repeat(900));
     for (sent, shown) in [
         ("sold\nout".to_owned(), "sold\\nout".to_owned()),
+        // Each starts with a 5, which is a type in one encoding and the length of the rest in the other.
+        ("gone".to_owned(), "gone".to_owned()),
+        ("out".to_owned(), "out".to_owned()),
         ("茶".repeat(999), format!("{tea}…{tea}")),
         (format!("{request}\x1b!"), format!("{}…{}\\x1b!", "q7".repeat(64), "q7".repeat(63))),
         (
@@ -181,7 +184,10 @@ fn an_invoice_error_is_parsed_in_both_encodings_and_its_text_is_escaped_and_keep
             "Failed invreq lnr1…: Offer no longer available".to_owned(),
         ),
     ] {
-        for reply in [refusal(&sent), Contents::InvoiceError(InvoiceError::from_string(sent).encode())] {
+        let standard = InvoiceError::from_string(sent.clone()).encode();
+        let prefixed =
+            [lightning::util::ser::BigSize(standard.len() as u64).encode(), standard.clone()].concat();
+        for reply in [refusal(&sent), Contents::InvoiceError(standard), Contents::InvoiceError(prefixed)] {
             assert_eq!(verify(&reply), Err(FetchError::Refused(shown.clone())));
         }
     }
