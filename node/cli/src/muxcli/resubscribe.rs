@@ -60,9 +60,26 @@ pub(super) fn start_position<T>(response: &tonic::Response<T>) -> Option<u64> {
 
 /// Classifies the error of a subscription.
 pub(super) fn stream_failure(status: tonic::Status) -> Failure {
-    if status.code() == Code::Unknown {
+    // If a load balancer ends the stream within an event, tonic reports this instead of the stream's status.
+    let is_truncated = status.code() == Code::Internal && status.message().starts_with("Unexpected EOF");
+    if status.code() == Code::Unknown || is_truncated {
         Failure::Unavailable(status.message().into())
     } else {
         Failure::of_read(status)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tonic::codec::Codec as _;
+
+    #[tokio::test]
+    async fn a_stream_that_ends_within_an_event_is_resumed() {
+        let decoder = tonic_prost::ProstCodec::<(), ()>::default().decoder();
+        let truncated = String::from("\0\0\0\0\x09half");
+        let mut events = tonic::Streaming::new_response(decoder, truncated, http::StatusCode::OK, None, None);
+        assert!(matches!(stream_failure(events.message().await.unwrap_err()), Failure::Unavailable(_)));
+        assert!(matches!(stream_failure(tonic::Status::internal("a bug")), Failure::Refused(_)));
     }
 }
