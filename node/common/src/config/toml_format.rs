@@ -1,5 +1,5 @@
-//! A TOML provider for figment that uses this crate's `toml` version. figment's own provider would add an older
-//! version.
+//! A TOML provider for figment that uses this crate's `toml` version. figment's own provider would add a second
+//! parser.
 
 use figment::providers::Format;
 use serde::de::DeserializeOwned;

@@ -7,7 +7,7 @@ use crate::damage::FilePanicContext;
 use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::ArchiveUnreadable;
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -235,7 +235,9 @@ impl SharedArchiveState {
         fault::point("archive.written");
         // Hold the lock only briefly, because applying Raft log entries needs it too.
         for records in batch.records.chunks(WRITTEN_MAX) {
-            self.queue.lock().written(records);
+            let mut queue = self.queue.lock();
+            queue.written(records);
+            MutexGuard::unlock_fair(queue);
         }
         if let Some(changes) = batch.durable {
             self.queue.lock().synced(changes);
