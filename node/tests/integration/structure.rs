@@ -92,6 +92,8 @@ fn the_state_machine_and_the_proxy_depend_on_neither_consensus_nor_storage() {
         let names = used.map(|one| one.as_str().unwrap().split(' ').next().unwrap().to_owned());
         graph.entry(package["name"].as_str().unwrap().to_owned()).or_default().extend(names);
     }
+    // The lock file covers every target, and only WebAssembly uses this crate.
+    graph.remove("js-sys");
     let uses =
         |name| ["tokio", "openraft", "sled", "redb"].map(|used| reachable(&graph, name).contains(used));
     assert_eq!([uses("mux-machine"), uses("mux-raft")], [[false; 4], [true; 4]]);
