@@ -39,8 +39,9 @@ class LnbitsAccount:
 
     def open_account(self) -> None:
         password = secrets.token_hex(16)
-        self._call("PUT", "auth/first_install", {"username": "operator", "password": password, "password_repeat": password})
-        self._key = self._call("POST", "account", {"name": "user"})["adminkey"]
+        login = {"username": "operator", "password": password, "password_repeat": password}
+        headers = {"Authorization": f"Bearer {self._call('PUT', 'auth/first_install', login)['access_token']}"}
+        self._key = call("POST", f"{self._url}/api/v1/wallet", {"name": "user"}, headers)["adminkey"]
 
     def _status(self, invoice: str) -> Any:
         payment_hash = self._call("POST", "payments/decode", {"data": invoice})["payment_hash"]
