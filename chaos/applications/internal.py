@@ -75,7 +75,9 @@ def main(demo: Path, endpoints: dict[str, Any]) -> None:
     command, url = [tool("node"), str(HERE / "ln_service.mjs"), str(ln_service_packages()), str(port)], f"http://127.0.0.1:{port}"
 
     def client(application: str) -> LnService:
-        return LnService(url, Backend(cluster.replicas[1].api, cluster.tls_cert, str(cluster.macaroon(application))))
+        # Node.js refuses an IP address as a TLS server name.
+        address = cluster.replicas[1].api.replace("127.0.0.1", "localhost")
+        return LnService(url, Backend(address, cluster.tls_cert, str(cluster.macaroon(application))))
 
     with (
         testbed_for(cluster, directory) as testbed,

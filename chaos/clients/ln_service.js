@@ -16,7 +16,8 @@ const connect = ({ grpc, tls_cert, lnd_macaroons }, kind = "admin") =>
   lnService.authenticatedLndGrpc({
     cert: readFileSync(tls_cert, "base64"),
     macaroon: readFileSync(lnd_macaroons[kind], "base64"),
-    socket: grpc,
+    // Node.js refuses an IP address as a TLS server name.
+    socket: grpc.replace("127.0.0.1", "localhost"),
   }).lnd;
 
 /** Somebody pays: resolves to whether the payment succeeded. */

@@ -32,7 +32,7 @@ def main():
             step("NOT RUN: there is no lncli on the PATH")
         else:
             script += commands(text)
-    text = "\n".join(script).replace("localhost:10009", cluster.replicas[0]["grpc"])
+    text = "\n".join(script).replace("localhost:10009", cluster.replicas[0]["grpc"].replace("127.0.0.1", "localhost"))
     # `run` has just installed the same packages.
     environment = os.environ | {"npm_config_prefer_offline": "true", "npm_config_audit": "false"}
     subprocess.run(["bash", "-c", text], cwd=files, env=environment, check=True)

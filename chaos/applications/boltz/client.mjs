@@ -12,7 +12,7 @@ const load = createRequire(`${packages}/node_modules/boltz-backend/dist/lib/`);
 const { default: LndClient } = load("./lightning/LndClient");
 const { default: Logger } = load("./Logger");
 
-const config = { host: "127.0.0.1", port: Number(lndPort), certpath, macaroonpath, maxPaymentFeeRatio: 0.01 };
+const config = { host: "localhost", port: Number(lndPort), certpath, macaroonpath, maxPaymentFeeRatio: 0.01 };
 const client = new LndClient(new Logger("debug"), "BTC", config);
 
 // Boltz's daemon also logs these and continues. They come from streams that the client has abandoned without closing them.

@@ -29,7 +29,9 @@ pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster, sending: &Send
     progress
         .print(&format!("  {run} demo -- invoice --amount-msat 50000    # prints another invoice to pay"));
     progress.print("\nFor lncli and other LND clients (docs/connect-your-application.md):");
-    progress.print(&format!("  export LNCLI_RPCSERVER={}", replica.grpc));
+    // Node.js refuses an IP address as a TLS server name, and its gRPC client always sends one.
+    let server = replica.grpc.to_string().replace("127.0.0.1", "localhost");
+    progress.print(&format!("  export LNCLI_RPCSERVER={server}"));
     progress.print(&format!("  export LNCLI_TLSCERTPATH={}", cluster.tls_cert.display()));
     let macaroon = cluster.lnd_macaroon(Standard::Admin);
     progress.print(&format!("  export LNCLI_MACAROONPATH={}", macaroon.display()));
