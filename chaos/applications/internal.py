@@ -32,7 +32,9 @@ class LnService:
         cert, macaroon = (
             base64.b64encode(Path(file).read_bytes()).decode() for file in (self.backend.tls_cert, self.backend.macaroon)
         )
-        return call("POST", f"{self.url}/{method}", [{"socket": self.backend.url, "cert": cert, "macaroon": macaroon}, arguments])
+        # Node.js refuses an IP address as a TLS server name.
+        socket = self.backend.url.replace("127.0.0.1", "localhost")
+        return call("POST", f"{self.url}/{method}", [{"socket": socket, "cert": cert, "macaroon": macaroon}, arguments])
 
 
 def check_sides(payer: LnService, payee: LnService, request: str, state: State) -> None:
@@ -75,9 +77,7 @@ def main(demo: Path, endpoints: dict[str, Any]) -> None:
     command, url = [tool("node"), str(HERE / "ln_service.mjs"), str(ln_service_packages()), str(port)], f"http://127.0.0.1:{port}"
 
     def client(application: str) -> LnService:
-        # Node.js refuses an IP address as a TLS server name.
-        address = cluster.replicas[1].api.replace("127.0.0.1", "localhost")
-        return LnService(url, Backend(address, cluster.tls_cert, str(cluster.macaroon(application))))
+        return LnService(url, Backend(cluster.replicas[1].api, cluster.tls_cert, str(cluster.macaroon(application))))
 
     with (
         testbed_for(cluster, directory) as testbed,
