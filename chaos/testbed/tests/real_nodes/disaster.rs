@@ -158,6 +158,8 @@ async fn a_restore_recovers_outgoing_payments_that_lnd_has_deleted(backend: Back
     let proxied =
         PayingSetup { cap_sat: Some((100_000, 1_000_000)), is_bob_proxied: true, ..PayingSetup::default() };
     let mut setup = Box::pin(Payouts::start_with(backend, proxied)).await;
+    // A write moves the log time past the start of the journals. A restore of an earlier backup reports a gap.
+    assert!(succeeded(&setup.order(3_000).await.send(&setup.clients[0]).await.unwrap()));
     let backup = setup.network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
     let order = setup.order(4_000).await;
     let paid = order.send(&setup.clients[0]).await.unwrap();
