@@ -25,7 +25,7 @@ const NOTICE_MAX: Duration = Duration::from_secs(40);
 #[derive(Default)]
 pub(super) struct OldCluster {
     /// The state hash that a replica had after an entry, and the first time at which one had it, by generation and index.
-    states: BTreeMap<(u64, LogIndex), ([u8; 32], SimTime)>,
+    pub(super) states: BTreeMap<(u64, LogIndex), ([u8; 32], SimTime)>,
     /// The entry of the first cluster that every intact copy of the Raft log must have.
     pub(super) copied: Option<LogIndex>,
     hosts: Vec<ReplicaHost>,

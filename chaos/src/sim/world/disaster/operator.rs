@@ -24,6 +24,8 @@ use std::sync::Arc;
 pub(super) struct Backup {
     path: PathBuf,
     is_of_restored_cluster: bool,
+    /// Whether the entries that the proxies have copied may not follow its state.
+    is_after_rollback: bool,
     was_restored: bool,
 }
 
@@ -42,7 +44,8 @@ impl Disaster {
         std::fs::write(&path, frames.concat()).map_err(|error| format!("cannot save a backup: {error}"))?;
         self.log(format_args!("backup {} is taken", self.backups.len()));
         let is_of_restored_cluster = running.read(State::generation) > 0;
-        self.backups.push(Backup { path, is_of_restored_cluster, was_restored: false });
+        let is_after_rollback = self.rollback.is_some();
+        self.backups.push(Backup { path, is_of_restored_cluster, is_after_rollback, was_restored: false });
         Ok(())
     }
 
@@ -83,8 +86,24 @@ impl Disaster {
             3 => ReplayLimit { date_ms: now_ms - self.rng.random_range(0..20_000), ..ReplayLimit::NONE },
             _ => ReplayLimit::NONE,
         };
-        let options = RecoveryOptions { void_open, replay, is_dry_run: false, refuses_running_cluster: true };
-        let (recovered, gaps) = self.restore_disk(&backup.path, options)?;
+        let mut options =
+            RecoveryOptions { void_open, replay, is_dry_run: false, refuses_running_cluster: true };
+        let (recovered, gaps) = loop {
+            match self.restore_disk(&backup.path, options) {
+                // As `muxd restore` does. Without a rollback, a replay that diverges is a bug.
+                Err(RestoreError::Diverged { verified, .. })
+                    if backup.is_after_rollback && verified < options.replay.index =>
+                {
+                    self.log(format_args!("the restore starts again, and replays up to entry {verified}"));
+                    options.replay.index = verified;
+                    // The recorded state at this index is from the history before the rollback.
+                    self.old.states.retain(|(_, index), _| *index != verified);
+                    self.hosts[0].move_to(&cluster, first);
+                }
+                ended => break ended.map_err(|error| format!("the restore failed: {error}"))?,
+            }
+        };
+        let replay = options.replay;
         if let Some(own) = &self.own {
             self.faults.may_lack_internal |= replay != ReplayLimit::NONE || self.old.copied.is_none();
             own.note_restore(&gaps);
@@ -126,8 +145,7 @@ impl Disaster {
         &mut self,
         backup: &Path,
         options: RecoveryOptions,
-    ) -> Result<(Recovered, Vec<RestoreGap>), String> {
-        let failed = |error: RestoreError| format!("the restore failed: {error}");
+    ) -> Result<(Recovered, Vec<RestoreGap>), RestoreError> {
         let host = &self.hosts[0];
         let plan = RestorePlan {
             backup: backup.to_owned(),
@@ -138,7 +156,7 @@ impl Disaster {
             void_open: options.void_open,
         };
         let (engine, archive, mut found) = (host.disk().engine(), host.disk().archive(), None);
-        let verified = VerifiedBackup::new(&plan.backup).map_err(|error| failed(error.into()))?;
+        let verified = VerifiedBackup::new(&plan.backup)?;
         restore_members((&plan, &[]), &verified, (&*engine, &*archive), &mut |state, archive, _| {
             let recovered = self.recover_state(state, Arc::clone(archive), options)?;
             let report = &recovered.payments;
@@ -147,8 +165,7 @@ impl Disaster {
             self.coverage.met_if(Condition::AnnouncedAgain, !report.announced_again.is_empty());
             self.shop.history().announced_again.extend(report.announced_again.iter().copied());
             Ok(found.insert((recovered, state.restore_gaps().to_vec())).0.payments.voided)
-        })
-        .map_err(failed)?;
+        })?;
         Ok(found.expect("a restore that succeeds has converted the state"))
     }
 
