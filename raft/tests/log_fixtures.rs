@@ -27,7 +27,8 @@
 //! * `level12` (0.8.0): recovery from receipts. `machine_rules/recovery.rs` reads `receipts.bin` and `recovered.bin`.
 //! * `level13` (0.9.0): tagged extensions, the definition and the ledger. The last entries of `replica.bin` are only in
 //!   `log/ahead`.
-//! * `level14` (0.10.0): term ids, the wider margin, and internal payments.
+//! * `level14` (0.10.0): term ids, the wider margin, and internal payments. `machine_rules/recovery.rs` reads
+//!   `receipts.bin`.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with

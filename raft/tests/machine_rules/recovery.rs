@@ -9,6 +9,8 @@ use super::*;
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::backup::{RecoveredBooks, RecoveryReport};
 use mux_raft::consensus::StateCell;
+use mux_raft::machine::extension::CommandExtension;
+use mux_raft::machine::history::TermId;
 use mux_raft::machine::receipt::JournalRecord;
 use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand, Takeover};
 use rand::{SeedableRng as _, rngs::StdRng};
@@ -442,6 +444,29 @@ fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {
     let bytes = std::fs::read(dir.join("recovered.bin")).unwrap();
     let state = State::decode_snapshot(&bytes).unwrap();
     assert!(state.encode_snapshot() == bytes && state.awaits_check(&node(1)) && state.has_gap_at(&node(2)));
+}
+
+#[test]
+fn the_journal_records_of_level_14_do_not_change() {
+    let mut world = MachineHarness::auto(2).at_level(level::HEADS);
+    let mut extension = CommandExtension::default();
+    extension.term_id = Some(TermId(14));
+    world.run(Command::Tick.with_extension(extension));
+    pay(&mut world, whole_htlc(1, 1));
+    let (receipt, origin) = (cell(&world).find_receipt(&hash(1)).unwrap().unwrap(), world.state.origin());
+    assert_eq!(receipt.head().last_command.unwrap().id, TermId(14));
+    let records = [
+        JournalRecord::Receipt(Box::new(receipt)),
+        JournalRecord::Voided(origin),
+        JournalRecord::PaysInternally(origin),
+    ];
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/level14/receipts.bin");
+    let encoded = records.each_ref().map(JournalRecord::encode);
+    if std::env::var_os("MUX_WRITE_FIXTURES").is_some() {
+        std::fs::write(path, encoded.concat()).unwrap();
+    }
+    assert!(std::fs::read(path).unwrap() == encoded.concat());
+    assert_eq!(encoded.map(|bytes| JournalRecord::decode(&bytes).unwrap()), records);
 }
 
 #[test]
