@@ -1,6 +1,6 @@
 //! Identifies intercepted HTLCs that cannot be replays.
 //!
-//! LND 0.20.0 to 0.21.2 can replay HTLCs that were resolved long ago. After a restart, and whenever a channel's peer
+//! LND before 0.20.8 and 0.21.7 can replay HTLCs that were resolved long ago. After a restart, and whenever a channel's peer
 //! reconnects, it renumbers the remaining HTLCs of a forwarding package from 0 and so confuses them
 //! (`processRemoteAdds` in htlcswitch/link.go). The request does not show this. But HTLC indexes only increase within a
 //! channel. If an HTLC was added while the current stream was open, then so was every HTLC with a higher index, and its
