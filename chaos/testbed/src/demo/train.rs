@@ -49,6 +49,14 @@ async fn train(options: TrainOptions) -> Result<(), DemoError> {
         let jobs = futures::stream::iter(at * options.jobs..).take(options.jobs).map(Ok);
         jobs.try_for_each_concurrent(window, |number| Box::pin(workload.run(number))).await?;
     }
+    // Otherwise the compiler would optimise for the paths of failures.
+    let totals = workload.load.payer().ledger().totals();
+    if (totals.settled, totals.forwards_passed) != (totals.payments, totals.forwards) {
+        return Err(DemoError::StepFailed(format!(
+            "only {} of {} incoming payments and {} of {} forwards succeeded",
+            totals.settled, totals.payments, totals.forwards_passed, totals.forwards
+        )));
+    }
     // A process writes its counts only if it exits normally.
     let replicas = cluster.replicas.iter_mut().map(|replica| &mut replica.process);
     let proxies = cluster.lnds.iter_mut().filter_map(|lnd| Some(&mut lnd.proxy.as_mut()?.process));
