@@ -16,6 +16,12 @@ const REFUSED: HtlcOutcome = HtlcOutcome::Failed { code: 1, hops_left: 0 };
 scenario!(all: only_a_valid_payment_with_a_durable_decision_is_settled);
 async fn only_a_valid_payment_with_a_durable_decision_is_settled(backend: Backend) {
     let mut net = HubNetwork::start(backend, 30).await;
+    if backend.is_cln() {
+        // Alice is carol's only peer, so each reconnect would start a graph sync. CLN can answer it with unsorted channel
+        // ids, on which LND disconnects again.
+        net.network.payers[3].restart_with(vec!["--numgraphsyncpeers=0".into()]).await;
+        net.carol().channel_with(net.alice()).await;
+    }
 
     net.network.step("invalid payments arrive together, and each is refused");
     refuse_invalid_payments(&net).await;

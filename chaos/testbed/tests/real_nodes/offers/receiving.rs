@@ -127,8 +127,7 @@ pub async fn only_while_enabled(net: &OfferNetwork, offer: &Offer) {
     for (customer, outcome) in customers.iter().zip(outcomes) {
         let refusal = match customer {
             Customer::Cln(..) => "Remote node sent failure message",
-            // LDK 0.2 expects a length before an `invoice_error`, which BOLT 12 does not have.
-            Customer::Ldk(_) => "no valid reply",
+            Customer::Ldk(_) => "InvoiceRequestRejected",
         };
         assert!(outcome.as_ref().is_err_and(|error| error.contains(refusal)), "{customer}: {outcome:?}");
     }
