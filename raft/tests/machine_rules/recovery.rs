@@ -423,7 +423,6 @@ fn a_node_that_paid_only_in_entries_that_were_not_replayed_counts_as_used_for_se
     assert!(new.state.has_used_sending() && new.state.nodes_used_for_sending().contains(&node(2)));
 }
 
-/// `MUX_WRITE_FIXTURES=1` writes the files, which must not change once level 12 is released.
 #[test]
 fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {
     let mut old = MachineHarness::auto(2).at_level(level::RECOVERY);
@@ -436,10 +435,6 @@ fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {
     restore.records.push(JournalRecord::Cluster(old.state.cluster_record()));
     let records: Vec<u8> = restore.records.iter().flat_map(JournalRecord::encode).collect();
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/level12");
-    if std::env::var_os("MUX_WRITE_FIXTURES").is_some() {
-        std::fs::write(dir.join("receipts.bin"), &records).unwrap();
-        std::fs::write(dir.join("recovered.bin"), restore.start().0.state.encode_snapshot()).unwrap();
-    }
     assert!(std::fs::read(dir.join("receipts.bin")).unwrap() == records);
     let bytes = std::fs::read(dir.join("recovered.bin")).unwrap();
     let state = State::decode_snapshot(&bytes).unwrap();
@@ -462,9 +457,6 @@ fn the_journal_records_of_level_14_do_not_change() {
     ];
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/level14/receipts.bin");
     let encoded = records.each_ref().map(JournalRecord::encode);
-    if std::env::var_os("MUX_WRITE_FIXTURES").is_some() {
-        std::fs::write(path, encoded.concat()).unwrap();
-    }
     assert!(std::fs::read(path).unwrap() == encoded.concat());
     assert_eq!(encoded.map(|bytes| JournalRecord::decode(&bytes).unwrap()), records);
 }
