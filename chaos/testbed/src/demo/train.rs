@@ -22,6 +22,9 @@ const SEED: u64 = 1;
 const AMOUNT_MSAT: u64 = 2_100_000;
 const WITHIN: Duration = Duration::from_secs(60);
 
+/// The cluster cancels an outgoing payment that cannot start within seconds, so a busy machine needs several attempts.
+const SEND_ATTEMPTS: usize = 3;
+
 /// The number of jobs in flight at low and at high load.
 const WINDOWS: [usize; 2] = [1, 48];
 
@@ -88,11 +91,11 @@ impl Workload {
     }
 
     async fn run(&self, number: usize) -> Result<(), DemoError> {
-        let (secret, at) = (StdRng::seed_from_u64(number as u64).random(), number % self.replicas.len());
+        let (mut secrets, at) = (StdRng::seed_from_u64(number as u64), number % self.replicas.len());
         match number % 13 {
             0 => self.load.run(LoadPaymentKind::Forward).await,
-            1 => self.hold(&self.replicas[at], Preimage(secret)).await,
-            2 => send(self.spenders[at].clone(), secret).await,
+            1 => self.hold(&self.replicas[at], Preimage(secrets.random())).await,
+            2 => with_retries(|| send(self.spenders[at].clone(), secrets.random())).await,
             3 | 4 => Ok(call_api(self.replicas[at].clone()).await?),
             _ => self.load.run(LoadMix { honest: true }.job(number)).await,
         }
@@ -112,6 +115,15 @@ impl Workload {
         };
         tokio::try_join!(async { Ok(self.load.payer().pay(&plan).await?) }, settle).map(drop)
     }
+}
+
+async fn with_retries(mut attempt: impl AsyncFnMut() -> Result<(), DemoError>) -> Result<(), DemoError> {
+    for _ in 1..SEND_ATTEMPTS {
+        if attempt().await.is_ok() {
+            return Ok(());
+        }
+    }
+    attempt().await
 }
 
 async fn send(mut spender: ReplicaClient, secret: [u8; 32]) -> Result<(), DemoError> {
@@ -137,4 +149,22 @@ async fn call_api(mut replica: ReplicaClient) -> Result<(), CallError> {
         replica.add_invoice(request).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_outgoing_payment_ends_the_training_only_if_every_attempt_fails() {
+        for (failures, expected) in [(0, (true, 1)), (2, (true, 3)), (3, (false, 3))] {
+            let mut attempts = 0;
+            let result = with_retries(async || {
+                attempts += 1;
+                if attempts > failures { Ok(()) } else { Err(DemoError::StepFailed("cancelled".into())) }
+            })
+            .await;
+            assert_eq!((result.is_ok(), attempts), expected);
+        }
+    }
 }
