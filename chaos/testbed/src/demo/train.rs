@@ -14,6 +14,7 @@ use mux_proto::lndapi::lnrpc::{self, payment::PaymentStatus};
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, ListInvoicesRequest};
 use mux_raft::types::Preimage;
+use muxd_common::output;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::{process::ExitCode, sync::Arc, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
@@ -22,8 +23,8 @@ const SEED: u64 = 1;
 const AMOUNT_MSAT: u64 = 2_100_000;
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// The cluster cancels an outgoing payment that cannot start within seconds, so a busy machine needs several attempts.
-const SEND_ATTEMPTS: usize = 3;
+/// If a busy machine stalls for seconds, the cluster refuses calls and cancels outgoing payments, and the training fails.
+const ATTEMPTS: usize = 3;
 
 /// The number of jobs in flight at low and at high load.
 const WINDOWS: [usize; 2] = [1, 48];
@@ -31,14 +32,23 @@ const WINDOWS: [usize; 2] = [1, 48];
 pub(super) async fn run(options: TrainOptions) -> Result<ExitCode, DemoError> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
-        done = Box::pin(train(options)) => done.map(|()| ExitCode::SUCCESS),
+        done = Box::pin(train_with_retries(&options)) => done.map(|()| ExitCode::SUCCESS),
         // Dropping the training's future kills every process and removes the directory.
         _ = interrupt.recv() => Ok(ExitCode::from(super::INTERRUPTED)),
         _ = terminate.recv() => Ok(ExitCode::from(super::TERMINATED)),
     }
 }
 
-async fn train(options: TrainOptions) -> Result<(), DemoError> {
+/// Each attempt has a new cluster. The processes of a failed one are killed, so they add nothing to the profile.
+async fn train_with_retries(options: &TrainOptions) -> Result<(), DemoError> {
+    for attempt in 1..ATTEMPTS {
+        let Err(error) = train(options).await else { return Ok(()) };
+        output::note(format_args!("demo: attempt {attempt} of {ATTEMPTS} failed: {error}"));
+    }
+    train(options).await
+}
+
+async fn train(options: &TrainOptions) -> Result<(), DemoError> {
     let progress = ProgressLog::begin("Training: three replicas, and two simulated LND nodes with proxies.");
     let mut setup = ClusterOptions::new(Executable::this()?);
     (setup.seed, setup.lnd_proxies, setup.paying_nodes, setup.channels) = (SEED, true, true, 8);
@@ -95,7 +105,7 @@ impl Workload {
         match number % 13 {
             0 => self.load.run(LoadPaymentKind::Forward).await,
             1 => self.hold(&self.replicas[at], Preimage(secrets.random())).await,
-            2 => with_retries(|| send(self.spenders[at].clone(), secrets.random())).await,
+            2 => send(self.spenders[at].clone(), secrets.random()).await,
             3 | 4 => Ok(call_api(self.replicas[at].clone()).await?),
             _ => self.load.run(LoadMix { honest: true }.job(number)).await,
         }
@@ -115,15 +125,6 @@ impl Workload {
         };
         tokio::try_join!(async { Ok(self.load.payer().pay(&plan).await?) }, settle).map(drop)
     }
-}
-
-async fn with_retries(mut attempt: impl AsyncFnMut() -> Result<(), DemoError>) -> Result<(), DemoError> {
-    for _ in 1..SEND_ATTEMPTS {
-        if attempt().await.is_ok() {
-            return Ok(());
-        }
-    }
-    attempt().await
 }
 
 async fn send(mut spender: ReplicaClient, secret: [u8; 32]) -> Result<(), DemoError> {
@@ -149,22 +150,4 @@ async fn call_api(mut replica: ReplicaClient) -> Result<(), CallError> {
         replica.add_invoice(request).await?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn an_outgoing_payment_ends_the_training_only_if_every_attempt_fails() {
-        for (failures, expected) in [(0, (true, 1)), (2, (true, 3)), (3, (false, 3))] {
-            let mut attempts = 0;
-            let result = with_retries(async || {
-                attempts += 1;
-                if attempts > failures { Ok(()) } else { Err(DemoError::StepFailed("cancelled".into())) }
-            })
-            .await;
-            assert_eq!((result.is_ok(), attempts), expected);
-        }
-    }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::{
     io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command, Output, Stdio},
     time::Duration,
 };
 
@@ -44,6 +44,21 @@ async fn the_training_for_the_compiler_finishes_every_kind_of_job_and_stops_its_
     let _permit = cluster_permit().await;
     let output = demo().args(["train", "--jobs", "13"]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(trainings(&output), 1);
+}
+
+#[tokio::test]
+async fn a_failed_training_starts_again_twice_and_each_attempt_reports_its_error() {
+    let _permit = cluster_permit().await;
+    let empty = tempfile::tempdir().unwrap();
+    let output = demo().args(["train", "--muxd"]).arg(empty.path().join("muxd")).output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!((output.status.code(), trainings(&output)), (Some(1), 3), "{errors}");
+    assert_eq!(errors.matches("No such file").count(), 3, "{errors}");
+}
+
+fn trainings(output: &Output) -> usize {
+    String::from_utf8_lossy(&output.stdout).matches("Training:").count()
 }
 
 /// A running `demo --keep` process whose cluster is ready.
