@@ -155,7 +155,7 @@ fn the_error_for_a_newer_snapshot_names_the_required_version() {
     let refusal = State::decode_snapshot(&bytes).unwrap_err();
     assert_eq!(
         refusal,
-        SnapshotError::UnknownFormat { found: COMMAND_FORMAT + 1, needed: "muxd 0.10.0 or later".into() }
+        SnapshotError::UnknownFormat { found: COMMAND_FORMAT + 1, needed: "muxd 0.11.0 or later".into() }
     );
 }
 

@@ -105,7 +105,7 @@ async fn a_replica_that_is_too_old_for_the_cluster_is_not_added() {
     cluster.levels.insert(2, 1);
     cluster.start_one(2).await;
     let old = cluster.replica(1).change_members(add.clone()).await.unwrap_err();
-    assert!(old.to_string().contains("needs muxd 0.10.0 or later; replica 2 runs muxd"), "{old}");
+    assert!(old.to_string().contains("needs muxd 0.11.0 or later; replica 2 runs muxd"), "{old}");
     assert_eq!(cluster.status(1).members.len(), 1);
     cluster.stop(2).await;
     cluster.levels.clear();
@@ -163,7 +163,7 @@ async fn an_old_one_is_added_while_the_level_rises() -> bool {
     };
     let (added, ()) = tokio::join!(adding, releasing);
     let refusal = added.unwrap_err().to_string();
-    assert!(refusal.contains("needs muxd 0.10.0 or later; replica 2 runs muxd"), "{refusal}");
+    assert!(refusal.contains("needs muxd 0.11.0 or later; replica 2 runs muxd"), "{refusal}");
     assert_eq!((level(&cluster, 1), cluster.status(1).members.len()), (COMMAND_FORMAT, 1));
     cluster.stop_all().await;
     rises

@@ -18,7 +18,7 @@ spec:
         # An active proxy and its standby, as in lnd-sidecar.yaml.
         - name: mux-proxy
           restartPolicy: Always
-          image: registry.example/mux:0.10.0
+          image: registry.example/mux:0.11.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9103"]
           env: &env
@@ -53,7 +53,7 @@ spec:
             - {name: cln, subPath: mux-proxy, mountPath: /var/lib/mux-proxy}
         - name: mux-proxy-2
           restartPolicy: Always
-          image: registry.example/mux:0.10.0
+          image: registry.example/mux:0.11.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9104"]
           env: *env

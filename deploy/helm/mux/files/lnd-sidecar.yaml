@@ -16,7 +16,7 @@ spec:
         # container.
         - name: mux-proxy
           restartPolicy: Always
-          image: registry.example/mux:0.10.0
+          image: registry.example/mux:0.11.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9103"]
           env: &env
@@ -54,7 +54,7 @@ spec:
             - {name: lnd, subPath: mux-proxy/journal, mountPath: /var/lib/mux-proxy/journal}
         - name: mux-proxy-2
           restartPolicy: Always
-          image: registry.example/mux:0.10.0
+          image: registry.example/mux:0.11.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9104"]
           env: *env

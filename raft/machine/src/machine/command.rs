@@ -28,7 +28,7 @@ use std::fmt;
 
 /// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
 /// replica.
-pub const COMMAND_FORMAT: u16 = 14;
+pub const COMMAND_FORMAT: u16 = 15;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
