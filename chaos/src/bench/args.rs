@@ -137,7 +137,7 @@ pub enum Measurement {
     Applications,
     /// Measure the time to answer an invoice request, and payments during 1,000 junk requests per second at one proxy.
     Offers,
-    /// Compare the cluster with plain LND on real nodes. Needs btcd on the PATH, and LND 0.21 there or in
-    /// `MUX_TEST_LND_0_21`. Exits with code 3 without them.
+    /// Compare the cluster with plain LND on real nodes. Needs btcd on the PATH, and LND 0.22 there or in
+    /// `MUX_TEST_LND_0_22`. Exits with code 3 without them.
     RealLnd,
 }

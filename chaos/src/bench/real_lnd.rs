@@ -18,7 +18,7 @@ use figures::{Figures, ratios, summarize};
 use futures::{StreamExt as _, TryStreamExt as _};
 use interceptor::TrivialInterceptor;
 use meter::{Usage, increase};
-use mux_testbed::real::LND_0_21;
+use mux_testbed::real::LND_0_22;
 use network::{AMOUNT_SAT, CHANNELS, Network, PAYMENTS_MAX, Payment};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Instant};
@@ -99,7 +99,7 @@ impl Plan {
 pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<RealLndResults> {
     let plan = Plan::new(options)?;
     let separate_cores = options.separate_cores.then(SeparateCores::reserve).transpose()?;
-    let lnd = LND_0_21.program()?;
+    let lnd = LND_0_22.program()?;
     let temporary = tempfile::Builder::new().prefix("mux-real-").tempdir()?;
     let dir =
         std::path::absolute(options.dir.as_deref().unwrap_or_else(|| temporary.path()))?.join("real-lnd");

@@ -9,7 +9,7 @@ pub mod rpc;
 pub use chain::Chain;
 pub use lnd::{FRONT_NODE, Lnd};
 pub use peer::Peer;
-pub use programs::{LND_0_21, Release, on_path};
+pub use programs::{LND_0_22, Release, on_path};
 
 use crate::cluster::{ProcessError, WaitError, ports};
 use std::{io, net::SocketAddr, time::Duration};

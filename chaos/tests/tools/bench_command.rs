@@ -287,13 +287,13 @@ fn invoice_requests_are_timed_and_payments_settle_during_floods() {
 fn real_lnd_names_a_missing_program_and_exits_with_code_3() {
     let (empty, program) = (tempfile::tempdir().unwrap(), env!("CARGO_BIN_EXE_bench"));
     for (lnd, expected) in [
-        (None, "lnd is not on the PATH: set MUX_TEST_LND_0_21"),
-        (Some(empty.path().join("lnd")), "is not a file: set MUX_TEST_LND_0_21"),
+        (None, "lnd is not on the PATH: set MUX_TEST_LND_0_22"),
+        (Some(empty.path().join("lnd")), "is not a file: set MUX_TEST_LND_0_22"),
         (Some(program.into()), "btcd is not on the PATH"),
     ] {
         let mut command = Command::new(program);
-        command.args(["real-lnd", "--quick"]).env("PATH", empty.path()).env_remove("MUX_TEST_LND_0_21");
-        let output = command.envs(lnd.map(|path| ("MUX_TEST_LND_0_21", path))).output().unwrap();
+        command.args(["real-lnd", "--quick"]).env("PATH", empty.path()).env_remove("MUX_TEST_LND_0_22");
+        let output = command.envs(lnd.map(|path| ("MUX_TEST_LND_0_22", path))).output().unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{errors}");
         assert!(errors.contains(expected), "{errors}");

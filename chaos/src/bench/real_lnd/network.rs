@@ -4,7 +4,7 @@ use super::Payee;
 use crate::cluster::until;
 use anyhow::{Context as _, Result, ensure};
 use mux_proto::{lnrpc::WalletState, mux::v1::AddInvoiceRequest};
-use mux_testbed::real::{CAPACITY, Chain, FRONT_NODE, LND_0_21, Lnd, TIMEOUT, rpc};
+use mux_testbed::real::{CAPACITY, Chain, FRONT_NODE, LND_0_22, Lnd, TIMEOUT, rpc};
 use std::collections::HashMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -25,14 +25,14 @@ pub(super) struct Network {
 impl Network {
     pub(super) async fn start(dir: &Path) -> Result<Self> {
         let mut chain = Chain::start(NETWORK, dir, "btcd", None).await?;
-        let mut miner = Lnd::start(LND_0_21, Duration::ZERO, dir, "payer-1", &chain, &[]).await?;
+        let mut miner = Lnd::start(LND_0_22, Duration::ZERO, dir, "payer-1", &chain, &[]).await?;
         miner.become_miner(&mut chain).await?;
-        let second = Lnd::start(LND_0_21, Duration::ZERO, dir, "payer-2", &chain, &[]).await?;
+        let second = Lnd::start(LND_0_22, Duration::ZERO, dir, "payer-2", &chain, &[]).await?;
         let mut fronts = Vec::new();
         for name in ["alice", "bob", "carol"] {
             // Both set-ups can use these flags. `--requireinterceptor` affects only forwards, because a link settles
             // the node's own invoices without the switch (`processExitHop` in htlcswitch/link.go).
-            fronts.push(Lnd::start(LND_0_21, Duration::ZERO, dir, name, &chain, FRONT_NODE).await?);
+            fronts.push(Lnd::start(LND_0_22, Duration::ZERO, dir, name, &chain, FRONT_NODE).await?);
         }
         let network = Self { payers: vec![miner, second], fronts, chain };
         network.fund().await?;

@@ -15,7 +15,7 @@ pub struct Release {
 }
 
 /// The release of all LND nodes, unless a scenario chooses another for its front nodes.
-pub const LND_0_21: Release = Release { variable: "MUX_TEST_LND_0_21", command: "lnd", version: "0.21." };
+pub const LND_0_22: Release = Release { variable: "MUX_TEST_LND_0_22", command: "lnd", version: "0.22." };
 
 impl Release {
     /// Returns the program's path.

@@ -1,19 +1,19 @@
 //! The matrix of backends on which the scenarios run.
 
 use super::store::Store;
-use mux_testbed::real::{LND_0_21, Release};
+use mux_testbed::real::{LND_0_22, Release};
 use std::time::Duration;
 
 /// Defines one test of a scenario for each backend: `all`, `lnd`, `cln`, or those in a list.
 macro_rules! scenario {
     (all: $name:ident) => {
-        scenario!([lnd_0_21_bbolt, lnd_0_21_sqlite, lnd_0_21_postgres, lnd_0_20_bbolt, cln_26_06, cln_25_09]: $name);
+        scenario!([lnd_0_22_bbolt, lnd_0_22_sqlite, lnd_0_22_postgres, lnd_0_21_bbolt, cln_26_12, cln_26_06]: $name);
     };
     (lnd: $name:ident) => {
-        scenario!([lnd_0_21_bbolt, lnd_0_21_sqlite, lnd_0_21_postgres, lnd_0_20_bbolt]: $name);
+        scenario!([lnd_0_22_bbolt, lnd_0_22_sqlite, lnd_0_22_postgres, lnd_0_21_bbolt]: $name);
     };
     (cln: $name:ident) => {
-        scenario!([cln_26_06, cln_25_09]: $name);
+        scenario!([cln_26_12, cln_26_06]: $name);
     };
     ([$($backend:ident),+]: $name:ident) => {
         mod $name {$(
@@ -26,11 +26,11 @@ macro_rules! scenario {
     };
 }
 
-pub const LND_0_20: Release = Release { variable: "MUX_TEST_LND_0_20", command: "lnd", version: "0.20." };
+pub const LND_0_21: Release = Release { variable: "MUX_TEST_LND_0_21", command: "lnd", version: "0.21." };
+const CLN_26_12: Release =
+    Release { variable: "MUX_TEST_CLN_26_12", command: "lightningd", version: "26.12" };
 const CLN_26_06: Release =
     Release { variable: "MUX_TEST_CLN_26_06", command: "lightningd", version: "26.06" };
-const CLN_25_09: Release =
-    Release { variable: "MUX_TEST_CLN_25_09", command: "lightningd", version: "25.09" };
 
 /// What a scenario's front nodes run, and how far away their peers are.
 #[derive(Clone, Copy, Debug)]
@@ -45,12 +45,12 @@ pub struct Backend {
 impl Backend {
     pub fn named(name: &str) -> Self {
         let (release, store, network) = match name {
+            "lnd_0_22_bbolt" => (LND_0_22, Store::Bbolt, "simnet"),
+            "lnd_0_22_sqlite" => (LND_0_22, Store::Sqlite, "simnet"),
+            "lnd_0_22_postgres" => (LND_0_22, Store::Postgres, "simnet"),
             "lnd_0_21_bbolt" => (LND_0_21, Store::Bbolt, "simnet"),
-            "lnd_0_21_sqlite" => (LND_0_21, Store::Sqlite, "simnet"),
-            "lnd_0_21_postgres" => (LND_0_21, Store::Postgres, "simnet"),
-            "lnd_0_20_bbolt" => (LND_0_20, Store::Bbolt, "simnet"),
+            "cln_26_12" => (CLN_26_12, Store::Sqlite, "regtest"),
             "cln_26_06" => (CLN_26_06, Store::Sqlite, "regtest"),
-            "cln_25_09" => (CLN_25_09, Store::Sqlite, "regtest"),
             _ => panic!("unknown backend {name}"),
         };
         Self { release, store, network, round_trip: Duration::from_millis(100) }
@@ -72,6 +72,6 @@ impl Backend {
 
     /// Returns the backend of the LND nodes that share a chain with this one's front nodes.
     pub fn of_peers(self) -> Self {
-        Self { release: LND_0_21, store: Store::Bbolt, ..self.without_delay() }
+        Self { release: LND_0_22, store: Store::Bbolt, ..self.without_delay() }
     }
 }

@@ -22,7 +22,7 @@ async fn core_share(pid: u32, work: impl Future<Output = ()>) -> f64 {
     (seconds() - before) / began.elapsed().as_secs_f64()
 }
 
-scenario!([lnd_0_21_bbolt]: figures_of_an_idle_node_with_500_channels);
+scenario!([lnd_0_22_bbolt]: figures_of_an_idle_node_with_500_channels);
 async fn figures_of_an_idle_node_with_500_channels(backend: Backend) {
     let backend = Backend { round_trip: Duration::ZERO, ..backend };
     let flags: &[&str] = &["--maxpendingchannels=50"];

@@ -15,7 +15,7 @@ const SEED: &str = "MUX_TEST_SEED";
 
 const STEPS: usize = 400;
 
-scenario!([lnd_0_21_bbolt]: a_replica_returns_the_same_responses_as_lnd_for_generated_invoice_calls);
+scenario!([lnd_0_22_bbolt]: a_replica_returns_the_same_responses_as_lnd_for_generated_invoice_calls);
 async fn a_replica_returns_the_same_responses_as_lnd_for_generated_invoice_calls(backend: Backend) {
     let seed = std::env::var(SEED).map_or(1, |seed| seed.parse().unwrap());
     let network = Network::start(backend.without_delay(), &["payer"], &["alice"], false).await;

@@ -37,7 +37,7 @@ const MANY_BLOCKS: u32 = 2_000;
 /// Maximum number of failed payments that are printed in full.
 const TOLD_MAX: usize = 10;
 
-scenario!([lnd_0_21_bbolt]: at_most_1_percent_of_payments_fail_for_payers_while_each_replica_is_killed_twice);
+scenario!([lnd_0_22_bbolt]: at_most_1_percent_of_payments_fail_for_payers_while_each_replica_is_killed_twice);
 async fn at_most_1_percent_of_payments_fail_for_payers_while_each_replica_is_killed_twice(backend: Backend) {
     let mut network = start(backend).await;
     let payments = BackgroundPayments::start(&network);
@@ -59,7 +59,7 @@ async fn at_most_1_percent_of_payments_fail_for_payers_while_each_replica_is_kil
     network.end().await;
 }
 
-scenario!([lnd_0_21_bbolt]: no_payment_fails_for_payers_while_the_chain_backend_is_paused);
+scenario!([lnd_0_22_bbolt]: no_payment_fails_for_payers_while_the_chain_backend_is_paused);
 async fn no_payment_fails_for_payers_while_the_chain_backend_is_paused(backend: Backend) {
     let mut network = start(backend).await;
     let mut failed = 0;
@@ -82,7 +82,7 @@ async fn no_payment_fails_for_payers_while_the_chain_backend_is_paused(backend: 
     network.end().await;
 }
 
-scenario!([lnd_0_21_bbolt]: no_payment_fails_for_payers_while_thousands_of_blocks_are_mined);
+scenario!([lnd_0_22_bbolt]: no_payment_fails_for_payers_while_thousands_of_blocks_are_mined);
 async fn no_payment_fails_for_payers_while_thousands_of_blocks_are_mined(backend: Backend) {
     let network = start(backend).await;
     let payments = BackgroundPayments::start(&network);

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-scenario!([lnd_0_21_bbolt]: two_lnds_in_one_directory_get_their_own_proxies_and_a_reissued_certificate_is_accepted);
+scenario!([lnd_0_22_bbolt]: two_lnds_in_one_directory_get_their_own_proxies_and_a_reissued_certificate_is_accepted);
 async fn two_lnds_in_one_directory_get_their_own_proxies_and_a_reissued_certificate_is_accepted(
     backend: Backend,
 ) {

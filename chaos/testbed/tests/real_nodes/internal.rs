@@ -39,7 +39,7 @@ async fn assert_books(setup: &Payouts) {
     assert_eq!((&report["differences"], &report["gaps"]), (&json!([]), &json!([])), "{report:#}");
 }
 
-scenario!([lnd_0_21_bbolt]: one_application_pays_anothers_wrapped_invoice_and_offer);
+scenario!([lnd_0_22_bbolt]: one_application_pays_anothers_wrapped_invoice_and_offer);
 async fn one_application_pays_anothers_wrapped_invoice_and_offer(backend: Backend) {
     let setup = Box::pin(start(backend)).await;
     let network = &setup.network;
@@ -90,7 +90,7 @@ async fn one_application_pays_anothers_wrapped_invoice_and_offer(backend: Backen
     setup.network.end().await;
 }
 
-scenario!([lnd_0_21_bbolt]: lnbits_and_nutshell_pay_each_other_and_ln_service_reads_both_sides);
+scenario!([lnd_0_22_bbolt]: lnbits_and_nutshell_pay_each_other_and_ln_service_reads_both_sides);
 async fn lnbits_and_nutshell_pay_each_other_and_ln_service_reads_both_sides(backend: Backend) {
     let setup = Box::pin(start(backend)).await;
     let (cluster, peer) = (&setup.network.cluster, &setup.network.payers[0]);
@@ -110,7 +110,7 @@ async fn lnbits_and_nutshell_pay_each_other_and_ln_service_reads_both_sides(back
     setup.network.end().await;
 }
 
-scenario!([lnd_0_21_bbolt]: figures_of_internal_and_routed_payments);
+scenario!([lnd_0_22_bbolt]: figures_of_internal_and_routed_payments);
 /// The routed payments take the shortest route that exists: one channel, without a network delay.
 async fn figures_of_internal_and_routed_payments(backend: Backend) {
     const ROUNDS: usize = 90;

@@ -41,12 +41,12 @@ struct Measurement {
     jammed: usize,
 }
 
-scenario!([lnd_0_21_bbolt, cln_26_06]: the_firewall_lets_99_percent_of_payments_succeed_while_30_slots_are_jammed);
+scenario!([lnd_0_22_bbolt, cln_26_12]: the_firewall_lets_99_percent_of_payments_succeed_while_30_slots_are_jammed);
 async fn the_firewall_lets_99_percent_of_payments_succeed_while_30_slots_are_jammed(backend: Backend) {
     compare_defences(backend, 30, 1).await;
 }
 
-scenario!([lnd_0_21_bbolt, cln_26_06]: the_firewall_lets_99_percent_of_payments_succeed_while_483_slots_are_jammed);
+scenario!([lnd_0_22_bbolt, cln_26_12]: the_firewall_lets_99_percent_of_payments_succeed_while_483_slots_are_jammed);
 async fn the_firewall_lets_99_percent_of_payments_succeed_while_483_slots_are_jammed(backend: Backend) {
     compare_defences(backend, 483, 10).await;
 }
@@ -216,7 +216,7 @@ const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-scenario!([lnd_0_21_bbolt]: imported_limits_allow_and_refuse_the_same_forwards_as_circuitbreaker);
+scenario!([lnd_0_22_bbolt]: imported_limits_allow_and_refuse_the_same_forwards_as_circuitbreaker);
 async fn imported_limits_allow_and_refuse_the_same_forwards_as_circuitbreaker(backend: Backend) {
     let net = HubNetwork::start(backend.without_delay(), 30).await;
     net.change_rules("settings --reserved-slots-percent 0 --reserved-liquidity-percent 0").await;

@@ -60,7 +60,7 @@ async fn fail_over(network: &mut Network, standby: &mut Lnd) {
     network.wait_ready().await;
 }
 
-scenario!([lnd_0_21_postgres]: no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby);
+scenario!([lnd_0_22_postgres]: no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby);
 async fn no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby(backend: Backend) {
     let dir = tempfile::tempdir().unwrap();
     let (_etcd, flags) = start_etcd(dir.path());

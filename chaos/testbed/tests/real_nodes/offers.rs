@@ -13,7 +13,7 @@ mod terms;
 mod transport;
 
 use super::Backend;
-use super::backend::LND_0_20;
+use super::backend::LND_0_21;
 use mux_proto::mux::v1::{CheckOfferPathsRequest, CheckOfferPathsResponse, CreateOfferRequest};
 use setup::OfferNetwork;
 pub(super) use setup::RELAY_ALL;
@@ -21,7 +21,7 @@ pub(super) use setup::RELAY_ALL;
 /// The amount of most offers. It is not a whole number of satoshis, so that any rounding shows.
 const PRICE_MSAT: u64 = 20_000_123;
 
-scenario!([cln_26_06]: cln_and_ldk_pay_one_offer_through_every_fault);
+scenario!([cln_26_12]: cln_and_ldk_pay_one_offer_through_every_fault);
 async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
     let mut net = OfferNetwork::start_with(backend, true).await;
     let (before_msat, offer) = (net.fronts_balance_msat().await, net.open_offer(&[]).await);
@@ -46,7 +46,7 @@ async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
     net.end().await;
 }
 
-scenario!([cln_26_06]: the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed);
+scenario!([cln_26_12]: the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed);
 async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: Backend) {
     let mut net = OfferNetwork::start(backend).await;
     net.add_private_cln(backend).await;
@@ -62,7 +62,7 @@ async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: 
     net.end().await;
 }
 
-scenario!([cln_25_09]: a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_path);
+scenario!([cln_26_06]: a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_path);
 async fn a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_path(backend: Backend) {
     let net = OfferNetwork::start(backend).await;
     let offer = net.open_offer(&["alice"]).await;
@@ -83,7 +83,7 @@ async fn a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_pa
     net.end().await;
 }
 
-scenario!([cln_26_06]: peers_without_a_channel_keep_no_reply_or_request_from_arriving);
+scenario!([cln_26_12]: peers_without_a_channel_keep_no_reply_or_request_from_arriving);
 async fn peers_without_a_channel_keep_no_reply_or_request_from_arriving(backend: Backend) {
     let net = OfferNetwork::start(backend).await;
     Box::pin(transport::with_a_connection_to_the_edge(&net)).await;
@@ -91,7 +91,7 @@ async fn peers_without_a_channel_keep_no_reply_or_request_from_arriving(backend:
     net.end().await;
 }
 
-scenario!([cln_26_06]: cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount);
+scenario!([cln_26_12]: cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount);
 async fn cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount(backend: Backend) {
     let net = OfferNetwork::start(backend).await;
     Box::pin(discounts::through_alice(&net)).await;
@@ -101,7 +101,7 @@ async fn cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount(backen
 scenario!(lnd: an_lnd_without_onion_messages_is_reported_and_still_receives_and_pays);
 async fn an_lnd_without_onion_messages_is_reported_and_still_receives_and_pays(backend: Backend) {
     let mut net = OfferNetwork::start(backend).await;
-    let is_too_old = backend.release == LND_0_20;
+    let is_too_old = backend.release == LND_0_21;
     assert_alice_needs(&net, if is_too_old { "0.21" } else { "onion-msg-relay-all" }).await;
     let offer = net.open_offer(&[]).await;
     assert_eq!(offer.paths.iter().map(|path| &*path.alias).collect::<Vec<_>>(), ["bob"]);

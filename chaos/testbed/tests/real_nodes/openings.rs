@@ -92,7 +92,7 @@ async fn hold_invoices_are_collected_after_lnd_restarts_during_channel_opening_a
     network.end().await;
 }
 
-scenario!([lnd_0_21_bbolt]: plain_lnd_loses_a_hold_invoice_on_a_channel_that_was_opening_during_a_restart);
+scenario!([lnd_0_22_bbolt]: plain_lnd_loses_a_hold_invoice_on_a_channel_that_was_opening_during_a_restart);
 /// Shows that plain LND also loses a hold invoice payment if it restarted while the channel was opening. So the
 /// cluster, which accepts older channels without checking for this, is no less safe than LND.
 async fn plain_lnd_loses_a_hold_invoice_on_a_channel_that_was_opening_during_a_restart(backend: Backend) {

@@ -295,7 +295,7 @@ async fn mean_payout(setup: &mut Payouts) -> Duration {
     total / 120
 }
 
-scenario!([lnd_0_21_sqlite]: figures_of_payouts_through_a_node_with_a_million_old_payments);
+scenario!([lnd_0_22_sqlite]: figures_of_payouts_through_a_node_with_a_million_old_payments);
 async fn figures_of_payouts_through_a_node_with_a_million_old_payments(backend: Backend) {
     let backend = Backend { round_trip: Duration::ZERO, ..backend };
     let mut setup = Box::pin(Payouts::start(backend, Some((5_000, 1_000_000)))).await;

@@ -139,7 +139,7 @@ fn changes(setup: &Payouts, chan_id: u64) -> Vec<(String, Change)> {
     changes
 }
 
-scenario!([lnd_0_21_sqlite]: every_send_request_field_gets_the_same_response_as_from_lnd);
+scenario!([lnd_0_22_sqlite]: every_send_request_field_gets_the_same_response_as_from_lnd);
 async fn every_send_request_field_gets_the_same_response_as_from_lnd(backend: Backend) {
     let setup = start(backend).await;
     let chan_id = setup.network.fronts[0].channels().await[0].chan_id;
@@ -194,7 +194,7 @@ async fn blinded(setup: &Payouts) -> Order {
     invoice(setup, request).await
 }
 
-scenario!([lnd_0_21_sqlite]: unusual_invoices_are_decoded_and_paid_as_by_lnd_unless_lnd_hangs);
+scenario!([lnd_0_22_sqlite]: unusual_invoices_are_decoded_and_paid_as_by_lnd_unless_lnd_hangs);
 async fn unusual_invoices_are_decoded_and_paid_as_by_lnd_unless_lnd_hangs(backend: Backend) {
     let setup = start(backend).await;
     let (ordinary, hidden) = (invoice(&setup, of_value(1_000)).await, blinded(&setup).await);
@@ -309,7 +309,7 @@ async fn states(setup: &Payouts, (sender, other): (&RpcClient, &RpcClient), sett
     seen
 }
 
-scenario!([lnd_0_21_sqlite]: every_subscription_reports_the_same_payment_states_as_lnd);
+scenario!([lnd_0_22_sqlite]: every_subscription_reports_the_same_payment_states_as_lnd);
 async fn every_subscription_reports_the_same_payment_states_as_lnd(backend: Backend) {
     let setup = start(backend).await;
     let [alice, replica] = both(&setup);
@@ -342,7 +342,7 @@ async fn post(address: SocketAddr, cert: &Path, client: &RpcClient, body: &str) 
     last.get("result").map(|payment| (payment["status"].clone(), payment["fee_msat"].clone()))
 }
 
-scenario!([lnd_0_21_sqlite]: every_json_spelling_of_a_send_request_gets_the_same_response_as_from_lnd);
+scenario!([lnd_0_22_sqlite]: every_json_spelling_of_a_send_request_gets_the_same_response_as_from_lnd);
 async fn every_json_spelling_of_a_send_request_gets_the_same_response_as_from_lnd(backend: Backend) {
     let (mut setup, rest) = (start(backend).await, free_ports()[0]);
     // After two restarts in quick succession, the peer may never reconnect.

@@ -36,7 +36,7 @@ async fn receive_and_send(setup: &Payouts) {
     setup.assert_ledger_equals_channel().await;
 }
 
-scenario!([lnd_0_21_bbolt]: a_watch_only_node_receives_pays_and_claims_on_chain_across_restarts_of_its_signer);
+scenario!([lnd_0_22_bbolt]: a_watch_only_node_receives_pays_and_claims_on_chain_across_restarts_of_its_signer);
 async fn a_watch_only_node_receives_pays_and_claims_on_chain_across_restarts_of_its_signer(backend: Backend) {
     let mut network = Network::without_channels(backend, (&["payer"], PAYER), (&["alice"], &[])).await;
     let mut signer = Box::pin(move_keys_to_signer(&mut network)).await;

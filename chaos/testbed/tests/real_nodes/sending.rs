@@ -194,7 +194,7 @@ async fn quoted_route(client: &RpcClient, payment_request: &str) -> lnrpc::Route
     found.routes.remove(0)
 }
 
-scenario!([lnd_0_21_bbolt]: figures_of_the_time_that_the_cluster_adds);
+scenario!([lnd_0_22_bbolt]: figures_of_the_time_that_the_cluster_adds);
 /// Measures the time of a call less the time between LND's record and its settled HTLC, directly and through the cluster.
 async fn figures_of_the_time_that_the_cluster_adds(backend: Backend) {
     let setup = Payouts::start(backend.without_delay(), None).await;

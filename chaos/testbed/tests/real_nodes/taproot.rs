@@ -47,7 +47,7 @@ async fn claim_from_own_commitment(network: &mut Network, at: usize) {
     assert_collected(network, &[(at, &settled)]).await;
 }
 
-scenario!([lnd_0_21_bbolt]: hold_invoices_on_taproot_channels_are_claimed_from_either_commitment);
+scenario!([lnd_0_22_bbolt]: hold_invoices_on_taproot_channels_are_claimed_from_either_commitment);
 async fn hold_invoices_on_taproot_channels_are_claimed_from_either_commitment(backend: Backend) {
     let (names, flags) = (PAYERS.map(|(name, _)| name), [PAYER, &[TAPROOT]].concat());
     let mut network = Network::without_channels(backend, (&names, &flags), (&["alice"], &[TAPROOT])).await;

@@ -32,7 +32,7 @@ const NODES: [&str; 2] = ["alice", "bob"];
 
 const OPERATIONS: &str = "operations.md";
 
-scenario!([lnd_0_21_bbolt, cln_26_06, cln_25_09]: the_routine_jobs_meet_their_targets_under_payments);
+scenario!([lnd_0_22_bbolt, cln_26_12, cln_26_06]: the_routine_jobs_meet_their_targets_under_payments);
 async fn the_routine_jobs_meet_their_targets_under_payments(backend: Backend) {
     let mut reader = Box::pin(receive_first_payment(backend)).await;
     Box::pin(sending::turn_on(&mut reader)).await;

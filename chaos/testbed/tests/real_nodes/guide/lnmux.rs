@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const STEPS: &str = "Migration steps";
 
-scenario!([lnd_0_21_bbolt]: the_migration_from_lnmux_keeps_every_invoice_payable);
+scenario!([lnd_0_22_bbolt]: the_migration_from_lnmux_keeps_every_invoice_payable);
 async fn the_migration_from_lnmux_keeps_every_invoice_payable(backend: Backend) {
     let (guide, page) = (Page::read(GUIDE), Page::read("moving-from-lnmux.md"));
     assert_eq!(page.commands(STEPS).len(), (0..3).map(|at| page.block(STEPS, at).len()).sum::<usize>());

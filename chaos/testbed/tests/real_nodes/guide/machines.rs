@@ -3,7 +3,7 @@
 use super::super::wait_until;
 use super::shell::{Shell, enter, read, spawn};
 use mux_testbed::cluster::{Executable, Process};
-use mux_testbed::real::{LND_0_21, on_path};
+use mux_testbed::real::{LND_0_22, on_path};
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
 /// Keeps a shell's namespaces alive until the test ends.
@@ -68,7 +68,7 @@ impl Machines {
 
     /// Installs the `lncli` that is next to `lnd`, or else on the PATH.
     pub fn install_lncli(&self, network: &str) {
-        let sibling = LND_0_21.program().ok().map(|lnd| lnd.with_file_name("lncli"));
+        let sibling = LND_0_22.program().ok().map(|lnd| lnd.with_file_name("lncli"));
         let Some(lncli) = sibling.filter(|file| file.is_file()).or_else(|| on_path("lncli")) else {
             panic!("lncli is missing: put it next to lnd, or on the PATH");
         };

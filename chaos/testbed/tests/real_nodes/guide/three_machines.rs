@@ -20,7 +20,7 @@ const REPLICAS: [(&str, &str); 3] =
     [(FIRST, "mux-cluster/replica-1"), ("zone-b", "replica-2"), ("zone-c", "replica-3")];
 const NODES: [&str; 2] = ["alice", "bob"];
 
-scenario!([lnd_0_21_bbolt]: a_new_cluster_runs_under_systemd_and_replaces_a_replica);
+scenario!([lnd_0_22_bbolt]: a_new_cluster_runs_under_systemd_and_replaces_a_replica);
 async fn a_new_cluster_runs_under_systemd_and_replaces_a_replica(backend: Backend) {
     let (mut reader, page) = Box::pin(begin(backend)).await;
     let mut create = page.commands(CREATE);
@@ -60,7 +60,7 @@ async fn a_new_cluster_runs_under_systemd_and_replaces_a_replica(backend: Backen
     Box::pin(check(reader, &page)).await;
 }
 
-scenario!([lnd_0_21_bbolt]: a_running_cluster_moves_to_systemd_with_its_data);
+scenario!([lnd_0_22_bbolt]: a_running_cluster_moves_to_systemd_with_its_data);
 async fn a_running_cluster_moves_to_systemd_with_its_data(backend: Backend) {
     let (mut reader, page) = Box::pin(begin(backend)).await;
     let invoice = reader.follow(SEPARATE_MACHINES).await;

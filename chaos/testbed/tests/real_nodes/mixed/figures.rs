@@ -26,7 +26,7 @@ async fn report(cln: &Cln, what: &str) {
     println!("{what}: p50 {p50:.2} ms, p95 {p95:.2} ms");
 }
 
-scenario!([cln_26_06]: figures_of_the_time_that_the_plugin_and_the_proxy_add);
+scenario!([cln_26_12]: figures_of_the_time_that_the_plugin_and_the_proxy_add);
 async fn figures_of_the_time_that_the_plugin_and_the_proxy_add(backend: Backend) {
     let mut net = MixedNetwork::start(backend.without_delay()).await;
     net.stop_alice().await;

@@ -38,7 +38,7 @@ async fn pay(net: &MixedNetwork, invoice: &AddInvoiceResponse) -> u64 {
     settle(net, invoice, hold(net, invoice).await).await
 }
 
-scenario!([cln_26_06]: payments_keep_their_channel_before_during_and_after_a_splice);
+scenario!([cln_26_12]: payments_keep_their_channel_before_during_and_after_a_splice);
 async fn payments_keep_their_channel_before_during_and_after_a_splice(backend: Backend) {
     let mut net = MixedNetwork::start(backend).await;
     net.network.set_auto_settle(false).await;

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 
 const PRIVATE: &str = "the node has no public channel";
 
-scenario!([cln_26_06]: cln_reaches_an_offer_with_a_private_disabled_or_removed_node_or_an_alarm_says_why);
+scenario!([cln_26_12]: cln_reaches_an_offer_with_a_private_disabled_or_removed_node_or_an_alarm_says_why);
 async fn cln_reaches_an_offer_with_a_private_disabled_or_removed_node_or_an_alarm_says_why(backend: Backend) {
     let mut net = OfferNetwork::start(backend).await;
     Box::pin(add_private_bob(&mut net)).await;

@@ -9,7 +9,7 @@ use crate::network::{Backend, SendPayment};
 use mux_proto::mux::v1::{CreateOfferRequest, FetchInvoiceRequest, FetchInvoiceResponse, Offer, OfferState};
 use serde_json::{Value, json};
 
-scenario!([cln_26_06]: an_invoice_ends_with_its_offer_and_each_refusal_names_its_cause);
+scenario!([cln_26_12]: an_invoice_ends_with_its_offer_and_each_refusal_names_its_cause);
 async fn an_invoice_ends_with_its_offer_and_each_refusal_names_its_cause(backend: Backend) {
     let net = OfferNetwork::start(backend).await;
     Box::pin(xpay_needs_an_offer_without_a_quantity(&net)).await;

@@ -161,7 +161,7 @@ fn a_resolution_lookup_needs_the_store_flag_both_at_resolution_and_at_lookup() {
 
 /// Mirrors `NotifyChannelUpdate` in LND's htlcswitch/link.go. Only LND 0.21 emits these events.
 #[test]
-fn every_commitment_emits_a_channel_event_in_lnd_0_21_but_not_in_0_20() {
+fn every_commitment_emits_a_channel_event_in_lnd_0_22_but_not_in_0_20() {
     let (mut fixture, stream) = Fixture::connected();
     let commitments = |fixture: &mut Fixture| {
         let others = std::mem::take(&mut fixture.others);

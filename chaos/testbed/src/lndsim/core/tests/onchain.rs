@@ -255,7 +255,7 @@ fn a_force_close_by_the_peer_replays_htlcs_only_after_enough_confirmations() {
 }
 
 #[test]
-fn lnd_0_20_replays_htlcs_after_the_first_confirmation_of_a_close() {
+fn lnd_0_21_replays_htlcs_after_the_first_confirmation_of_a_close() {
     let mut fixture = Fixture::new();
     fixture.flags(ctl::SetFlagsRequest { version: Some("0.20.3-beta".to_owned()), ..Default::default() });
     fixture.connect();

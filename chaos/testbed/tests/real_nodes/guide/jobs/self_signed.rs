@@ -16,7 +16,7 @@ use std::{
 const API_ADDRESSES: [&str; 3] = ["localhost:10009", "127.0.0.1:10010", "127.0.0.1:10011"];
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-scenario!([lnd_0_21_bbolt]: lncli_connects_at_each_step_from_a_self_signed_certificate_to_the_api_ca);
+scenario!([lnd_0_22_bbolt]: lncli_connects_at_each_step_from_a_self_signed_certificate_to_the_api_ca);
 async fn lncli_connects_at_each_step_from_a_self_signed_certificate_to_the_api_ca(backend: Backend) {
     let dir = NetworkDir(tempfile::Builder::new().prefix("mux-real-").tempdir().unwrap());
     let demo = Executable::at(env!("CARGO_BIN_EXE_demo"));
