@@ -1,16 +1,18 @@
-//! The multiplexer's gRPC APIs: the subset of LND's API that it calls, the subset that it serves, the lnmux-compatible
-//! API, its own API (`mux.v1`), the protocol between replicas, and the control API of the simulated LND.
+//! The multiplexer's gRPC APIs: the part of LND's API that it calls or serves, the lnmux-compatible API, its own API
+//! (`mux.v1`), the protocol between replicas, and the control API of the simulated LND.
 //!
 //! `tests/generated.rs` generates the code from the `.proto` files in this crate. Their comments become the documentation.
 
 mod rpc;
 
-/// LND's main service: node information, channels, final resolutions and startup state.
+/// LND's main service: node information, channels, invoices, macaroons and startup state.
+// LND's schema determines the variants of a channel event.
+#[allow(clippy::large_enum_variant)]
 pub mod lnrpc {
     include!("generated/lnrpc.rs");
 }
 
-/// LND's router service: the HTLC interceptor and HTLC events.
+/// LND's router service: outgoing payments, the HTLC interceptor and HTLC events.
 pub mod routerrpc {
     include!("generated/routerrpc.rs");
 }
@@ -18,6 +20,26 @@ pub mod routerrpc {
 /// LND's chain services: block notifications and block data.
 pub mod chainrpc {
     include!("generated/chainrpc.rs");
+}
+
+/// LND's service for hold invoices and offers.
+pub mod invoicesrpc {
+    include!("generated/invoicesrpc.rs");
+}
+
+/// LND's verification of signatures.
+pub mod signrpc {
+    include!("generated/signrpc.rs");
+}
+
+/// LND's version.
+pub mod verrpc {
+    include!("generated/verrpc.rs");
+}
+
+/// LND's wallet calls that accounting tools make.
+pub mod walletrpc {
+    include!("generated/walletrpc.rs");
 }
 
 /// The API of lnmux, the single-instance predecessor.
@@ -49,67 +71,16 @@ pub mod mux {
     }
 }
 
-/// The simulated LND: its control API, and the LND services that it implements.
+/// The simulated LND.
 pub mod lndsim {
-    /// Node information, channels, final resolutions and startup state.
-    pub mod lnrpc {
-        include!("generated/lndsim/lnrpc.rs");
-    }
-    /// The HTLC interceptor and HTLC events.
-    pub mod routerrpc {
-        include!("generated/lndsim/routerrpc.rs");
-    }
-    /// Block notifications.
-    pub mod chainrpc {
-        include!("generated/lndsim/chainrpc.rs");
-    }
-    /// Version 1 of the control API.
+    /// Version 1 of its control API.
     pub mod v1 {
         include!("generated/lndsim.v1.rs");
     }
 }
 
-/// LND's API as replicas serve it to applications.
-pub mod lndapi {
-    /// Node information, balances, invoices, macaroons and startup state.
-    // LND's schema determines the variants of a channel event.
-    #[allow(clippy::large_enum_variant)]
-    pub mod lnrpc {
-        include!("generated/lndapi/lnrpc.rs");
-    }
-    /// The server of `lnrpc.Lightning` with every method that replicas serve. It is internal, and can get new methods.
-    #[doc(hidden)]
-    pub mod complete {
-        include!("generated/lndapi/complete/lnrpc.rs");
-    }
-    /// Block notifications.
-    pub mod chainrpc {
-        include!("generated/lndapi/chainrpc.rs");
-    }
-    /// Hold invoices.
-    pub mod invoicesrpc {
-        include!("generated/lndapi/invoicesrpc.rs");
-    }
-    /// Outgoing payments.
-    pub mod routerrpc {
-        include!("generated/lndapi/routerrpc.rs");
-    }
-    /// The verification of signatures.
-    pub mod signrpc {
-        include!("generated/lndapi/signrpc.rs");
-    }
-    /// The version of LND that replicas report.
-    pub mod verrpc {
-        include!("generated/lndapi/verrpc.rs");
-    }
-    /// The wallet calls of accounting tools.
-    pub mod walletrpc {
-        include!("generated/lndapi/walletrpc.rs");
-    }
-    /// The encoded descriptors of this API's files and their imports.
-    pub const DESCRIPTORS: &[u8] = include_bytes!("generated/lndapi/descriptors.bin");
-}
+/// The encoded descriptors of LND's files.
+pub const LND_DESCRIPTORS: &[u8] = include_bytes!("generated/lnd_descriptors.bin");
 
-/// The encoded descriptors for gRPC reflection. They exclude the files of [`lndapi`] and the simulator's copies of
-/// LND's files.
+/// The encoded descriptors of all other files.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");

@@ -9,11 +9,6 @@ use std::path::{Path, PathBuf};
 use tonic_prost_build::Builder;
 
 const FILES: &[&str] = &[
-    "lnd/lightning.proto",
-    "lnd/stateservice.proto",
-    "lnd/router.proto",
-    "lnd/chainnotifier.proto",
-    "lnd/chainkit.proto",
     "lnmux/lnmux.proto",
     "mux/v1/mux.proto",
     "mux/v1/webhook.proto",
@@ -41,49 +36,17 @@ const FILES: &[&str] = &[
     "lndsim/v1/control.proto",
 ];
 
-/// LND's API as the simulated node serves it. These are separate files for the same packages, so that the simulator
-/// shares no definitions with the client.
-const SIMULATED: &[&str] = &[
-    "lndsim/lnd/lightning.proto",
-    "lndsim/lnd/payments.proto",
-    "lndsim/lnd/state.proto",
-    "lndsim/lnd/router.proto",
-    "lndsim/lnd/chain.proto",
-    // The only shared file: the tests against a real LND check its four fields.
+/// The files with LND's services. They import the other files in `lnd/`.
+const LND_FILES: &[&str] = &[
+    "lnd/lightning.proto",
+    "lnd/stateservice.proto",
+    "lnd/invoices.proto",
+    "lnd/version.proto",
+    "lnd/chainnotifier.proto",
     "lnd/chainkit.proto",
-];
-
-/// LND's API as replicas serve it to applications. These files declare the same packages as the client's, so they are
-/// compiled separately.
-const SERVED: &[&str] = &[
-    "lndapi/lightning.proto",
-    "lndapi/stateservice.proto",
-    "lndapi/invoices.proto",
-    "lndapi/version.proto",
-    "lndapi/nodes.proto",
-    "lndapi/chainnotifier.proto",
-    "lndapi/payments.proto",
-    "lndapi/router.proto",
-    "lndapi/walletkit.proto",
-    "lndapi/signer.proto",
-];
-
-/// The methods of the released trait for `lnrpc.Lightning`. Another one would break its implementations.
-const RELEASED_METHODS: &[&str] = &[
-    "GetInfo",
-    "ChannelBalance",
-    "WalletBalance",
-    "AddInvoice",
-    "ListInvoices",
-    "LookupInvoice",
-    "SubscribeInvoices",
-    "DeleteCanceledInvoice",
-    "DecodePayReq",
-    "BakeMacaroon",
-    "ListMacaroonIDs",
-    "DeleteMacaroonID",
-    "ListPermissions",
-    "CheckMacaroonPermissions",
+    "lnd/router.proto",
+    "lnd/walletkit.proto",
+    "lnd/signer.proto",
 ];
 
 fn generator(out: &Path) -> std::io::Result<Builder> {
@@ -92,23 +55,16 @@ fn generator(out: &Path) -> std::io::Result<Builder> {
 }
 
 fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
-    let own = protox::compile(FILES, ["."])?;
+    let mut own = protox::compile(FILES, ["."])?;
     generator(out)?.compile_fds(own.clone())?;
+    own.file.retain(|file| !file.name().starts_with("lnd/"));
     fs::write(out.join("descriptors.bin"), own.encode_to_vec())?;
-    generator(&out.join("lndsim"))?.build_client(false).compile_fds(protox::compile(SIMULATED, ["."])?)?;
 
-    let served = protox::compile(SERVED, ["."])?;
-    let (mut released, mut complete) = (served.clone(), served.clone());
-    let services = released.file.iter_mut().flat_map(|file| &mut file.service);
-    for service in services.filter(|service| service.name() == "Lightning") {
-        service.method.retain(|method| RELEASED_METHODS.contains(&method.name()));
-    }
-    generator(&out.join("lndapi"))?.compile_fds(released)?;
-    fs::write(out.join("lndapi/descriptors.bin"), served.encode_to_vec())?;
-
-    complete.file.retain(|file| file.name() == "lndapi/lightning.proto");
-    let server = generator(&out.join("lndapi/complete"))?.build_client(false);
-    server.extern_path(".lnrpc", "crate::lndapi::lnrpc").compile_fds(complete)?;
+    // This replaces the code for the few files of LND that ours import. Replicas and the simulated LND each implement
+    // only a part of LND's methods.
+    let lnd = protox::compile(LND_FILES, ["."])?;
+    fs::write(out.join("lnd_descriptors.bin"), lnd.encode_to_vec())?;
+    generator(out)?.generate_default_stubs(true).compile_fds(lnd)?;
 
     for (path, code) in files_in(out)? {
         if path.extension().is_some_and(|extension| extension == "rs") {

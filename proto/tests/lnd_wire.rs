@@ -205,12 +205,14 @@ fn node_info_wallet_state_and_block_epochs_are_decoded_from_lnds_wire_format() {
         best_header_timestamp: 1_700_000_000,
         version: "0.21.2-beta commit=v0.21.2-beta".into(),
         num_inactive_channels: 4,
+        #[allow(deprecated, reason = "LND still sets it")]
         chains: vec![Chain { chain: "bitcoin".into(), network: "mainnet".into() }],
         synced_to_graph: true,
-        features: [(25, mux_proto::lnrpc::Feature {})].into(),
+        features: [(25, mux_proto::lnrpc::Feature { ..Default::default() })].into(),
         require_htlc_interceptor: true,
         store_final_htlc_resolutions: true,
         wallet_synced: true,
+        ..Default::default()
     };
     assert_eq!(info, expected);
 
@@ -308,6 +310,7 @@ fn channel() -> Channel {
         zero_conf: true,
         zero_conf_confirmed_scid: 23,
         peer_scid_alias: 24,
+        ..Default::default()
     }
 }
 
@@ -321,7 +324,7 @@ fn channels_and_channel_events_are_decoded_from_lnds_wire_format() {
         funding_txid: Some(FundingTxid::FundingTxidBytes(vec![4; 32].into())),
     };
     let point_bytes = [block(1, [4; 32]), number(3, 1)].concat();
-    let pending = PendingUpdate { txid: vec![4; 32].into(), output_index: 1 };
+    let pending = PendingUpdate { txid: vec![4; 32].into(), output_index: 1, ..Default::default() };
     let pending_bytes = [block(1, [4; 32]), number(2, 1)].concat();
     let closed_bytes = [block(1, "ab:1"), number(2, 21), number(7, 812_000), number(10, 2)].concat();
     let closed = ChannelCloseSummary {

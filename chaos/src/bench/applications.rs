@@ -15,7 +15,7 @@ use crate::{
     progress::ProgressLog,
 };
 use anyhow::{Context as _, Result, ensure};
-use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription, ListInvoiceRequest};
+use mux_proto::lnrpc::{Invoice, InvoiceSubscription, ListInvoiceRequest};
 use mux_proto::mux::v1::EventKind;
 use serde::Serialize;
 use std::{

@@ -41,7 +41,7 @@ const DIAGNOSTICS: [&str; 11] = [
 
 /// The response types that have a diagnostic field, by gRPC path. Other responses are not decoded.
 static WITH_DIAGNOSTICS: LazyLock<BTreeMap<String, MessageDescriptor>> = LazyLock::new(|| {
-    let descriptors = MessageDescriptors::new(mux_proto::lndapi::DESCRIPTORS)
+    let descriptors = MessageDescriptors::new(mux_proto::LND_DESCRIPTORS)
         .expect("the descriptors that are compiled into the program should be valid");
     let own = RPCS.iter().map(rpc::Rpc::name).filter(|name| name.starts_with("mux.v1."));
     own.filter_map(|name| Some((format!("/{name}"), descriptors.method(name)?.output())))

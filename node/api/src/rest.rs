@@ -62,7 +62,7 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(500);
 
 // These are built at the first request, because they would take most of the time that a replica needs to start.
 static MESSAGES: LazyLock<MessageDescriptors> = LazyLock::new(|| {
-    MessageDescriptors::new(mux_proto::lndapi::DESCRIPTORS)
+    MessageDescriptors::new(mux_proto::LND_DESCRIPTORS)
         .expect("the descriptors that are compiled into the program should be valid")
 });
 static DESCRIPTION: LazyLock<Bytes> = LazyLock::new(|| openapi::describe(&MESSAGES).into());

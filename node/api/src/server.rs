@@ -108,8 +108,7 @@ fn reflection() -> anyhow::Result<Routes> {
     }
     let service = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(mux_proto::DESCRIPTORS)
-        // Register these after our LND client's descriptors, which have the same names but fewer fields.
-        .register_encoded_file_descriptor_set(mux_proto::lndapi::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(mux_proto::LND_DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("lnmux.Service")
         .with_service_name("mux.v1.AddressService")

@@ -7,7 +7,7 @@ use axum::body::Body;
 use http::{HeaderValue, Request, Response};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited, StreamBody};
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use muxd_front_node::{HOLDS_CALL, TAG_RECORD};
 use prost::Message as _;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //!
 //! The Raft log stores a [`Failure`]: a coarse reason and a sentence. Only this module reads the sentence.
 
-use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::lnrpc::Payment;
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{DETAIL_BYTES_MAX, Failure, FailureReason, Outcome, OutgoingPayment};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;

@@ -494,14 +494,16 @@ mod tests {
         let own = files(mux_proto::DESCRIPTORS).into_iter();
         let own = own.filter(|file| ["lnmux", "mux.v1"].contains(&file.package()));
         let mut served = Vec::new();
-        for file in own.chain(files(mux_proto::lndapi::DESCRIPTORS)) {
+        for file in own.chain(files(mux_proto::LND_DESCRIPTORS)) {
             for service in &file.service {
                 for method in &service.method {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     if let Some(rpc @ Rpc { permissions: Some([_, ..]), .. }) = find(&path) {
                         assert!(rpc.is_long_lived || !method.server_streaming(), "{path} is a stream");
                     }
-                    served.push(path);
+                    if find(&path).is_some() || !LND_PACKAGES.contains(&file.package()) {
+                        served.push(path);
+                    }
                 }
             }
         }
@@ -514,7 +516,7 @@ mod tests {
     #[test]
     fn exactly_the_rpcs_that_return_a_macaroon_or_a_secret_are_issuing() {
         let mut count = 0;
-        for bytes in [mux_proto::DESCRIPTORS, mux_proto::lndapi::DESCRIPTORS] {
+        for bytes in [mux_proto::DESCRIPTORS, mux_proto::LND_DESCRIPTORS] {
             let files = prost_types::FileDescriptorSet::decode(bytes).unwrap().file;
             let mut with_credential = Vec::new();
             for file in &files {

@@ -54,7 +54,7 @@ pub use timers::START_WITHIN;
 
 use crate::NodeWiring;
 use crate::definition::SET_UP_SENDING;
-use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lnrpc::Payment;
 use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::sending::{AttemptTag, Outcome, OutgoingPayment, SendingCommand};

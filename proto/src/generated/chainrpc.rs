@@ -18,6 +18,7 @@ pub mod chain_notifier_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Notifications about the chain that the front nodes follow.
     #[derive(Debug, Clone)]
     pub struct ChainNotifierClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -98,6 +99,7 @@ pub mod chain_notifier_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Streams every new block. The stream starts with the current block, or after the block in the request.
         pub async fn register_block_epoch_ntfn(
             &mut self,
             request: impl tonic::IntoRequest<super::BlockEpoch>,
@@ -140,20 +142,18 @@ pub mod chain_notifier_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ChainNotifierServer.
     #[async_trait]
     pub trait ChainNotifier: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the RegisterBlockEpochNtfn method.
-        type RegisterBlockEpochNtfnStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::BlockEpoch, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        /// Streams every new block. The stream starts with the current block, or after the block in the request.
         async fn register_block_epoch_ntfn(
             &self,
             request: tonic::Request<super::BlockEpoch>,
         ) -> std::result::Result<
-            tonic::Response<Self::RegisterBlockEpochNtfnStream>,
+            tonic::Response<BoxStream<super::BlockEpoch>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
+    /// Notifications about the chain that the front nodes follow.
     #[derive(Debug)]
     pub struct ChainNotifierServer<T> {
         inner: Arc<T>,
@@ -443,14 +443,18 @@ pub mod chain_kit_server {
         ) -> std::result::Result<
             tonic::Response<super::GetBlockHashResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         async fn get_block(
             &self,
             request: tonic::Request<super::GetBlockRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetBlockResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     #[derive(Debug)]
     pub struct ChainKitServer<T> {

@@ -252,6 +252,7 @@ pub enum FailureDetail {
     AmpError = 25,
     AmpReconstruction = 26,
     ExternalValidationFailed = 27,
+    InvoiceInterceptorError = 28,
 }
 impl FailureDetail {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -288,6 +289,7 @@ impl FailureDetail {
             Self::AmpError => "AMP_ERROR",
             Self::AmpReconstruction => "AMP_RECONSTRUCTION",
             Self::ExternalValidationFailed => "EXTERNAL_VALIDATION_FAILED",
+            Self::InvoiceInterceptorError => "INVOICE_INTERCEPTOR_ERROR",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -321,6 +323,177 @@ impl FailureDetail {
             "AMP_ERROR" => Some(Self::AmpError),
             "AMP_RECONSTRUCTION" => Some(Self::AmpReconstruction),
             "EXTERNAL_VALIDATION_FAILED" => Some(Self::ExternalValidationFailed),
+            "INVOICE_INTERCEPTOR_ERROR" => Some(Self::InvoiceInterceptorError),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SendPaymentRequest {
+    /// Only without a payment request, or for one without an amount.
+    #[prost(int64, tag = "2")]
+    pub amt: i64,
+    #[prost(int64, tag = "12")]
+    pub amt_msat: i64,
+    /// These five replace the payment request. Keysend and AMP payments fail.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub dest: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub payment_hash: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "20")]
+    pub payment_addr: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "4")]
+    pub final_cltv_delta: i32,
+    #[prost(enumeration = "super::lnrpc::FeatureBit", repeated, tag = "16")]
+    pub dest_features: ::prost::alloc::vec::Vec<i32>,
+    #[prost(string, tag = "5")]
+    pub payment_request: ::prost::alloc::string::String,
+    /// The time after which no new HTLC is sent. 0 means 60.
+    #[prost(int32, tag = "6")]
+    pub timeout_seconds: i32,
+    /// 0 allows only free routes. The budget can lower the limit.
+    #[prost(int64, tag = "7")]
+    pub fee_limit_sat: i64,
+    #[prost(int64, tag = "13")]
+    pub fee_limit_msat: i64,
+    /// For clients of LND 0.20 and earlier.
+    #[prost(uint64, tag = "8")]
+    pub outgoing_chan_id: u64,
+    #[prost(uint64, repeated, tag = "19")]
+    pub outgoing_chan_ids: ::prost::alloc::vec::Vec<u64>,
+    #[prost(int32, tag = "9")]
+    pub cltv_limit: i32,
+    #[prost(message, repeated, tag = "10")]
+    pub route_hints: ::prost::alloc::vec::Vec<super::lnrpc::RouteHint>,
+    #[prost(map = "uint64, bytes", tag = "11")]
+    pub dest_custom_records: ::std::collections::HashMap<u64, ::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", tag = "14")]
+    pub last_hop_pubkey: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "15")]
+    pub allow_self_payment: bool,
+    #[prost(uint32, tag = "17")]
+    pub max_parts: u32,
+    #[prost(bool, tag = "18")]
+    pub no_inflight_updates: bool,
+    #[prost(uint64, tag = "21")]
+    pub max_shard_size_msat: u64,
+    /// Ignored with a payment request: an ordinary invoice is paid without AMP, and an AMP invoice fails.
+    #[prost(bool, tag = "22")]
+    pub amp: bool,
+    #[prost(double, tag = "23")]
+    pub time_pref: f64,
+    /// Ignored: a payment continues after its call ends.
+    #[prost(bool, tag = "24")]
+    pub cancelable: bool,
+    #[prost(map = "uint64, bytes", tag = "25")]
+    pub first_hop_custom_records: ::std::collections::HashMap<
+        u64,
+        ::prost::bytes::Bytes,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrackPaymentRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub payment_hash: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub no_inflight_updates: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrackPaymentsRequest {
+    #[prost(bool, tag = "1")]
+    pub no_inflight_updates: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteFeeRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub dest: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub amt_sat: i64,
+    #[prost(string, tag = "3")]
+    pub payment_request: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub timeout: u32,
+    #[prost(uint64, repeated, tag = "5")]
+    pub outgoing_chan_ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteFeeResponse {
+    #[prost(int64, tag = "1")]
+    pub routing_fee_msat: i64,
+    #[prost(int64, tag = "2")]
+    pub time_lock_delay: i64,
+    #[prost(enumeration = "super::lnrpc::PaymentFailureReason", tag = "5")]
+    pub failure_reason: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SendToRouteRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub payment_hash: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub route: ::core::option::Option<super::lnrpc::Route>,
+    #[prost(bool, tag = "3")]
+    pub skip_temp_err: bool,
+    #[prost(map = "uint64, bytes", tag = "4")]
+    pub first_hop_custom_records: ::std::collections::HashMap<
+        u64,
+        ::prost::bytes::Bytes,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SendToRouteResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub preimage: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub failure: ::core::option::Option<super::lnrpc::Failure>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PaymentStatus {
+    #[prost(enumeration = "PaymentState", tag = "1")]
+    pub state: i32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub preimage: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "4")]
+    pub htlcs: ::prost::alloc::vec::Vec<super::lnrpc::HtlcAttempt>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PaymentState {
+    InFlight = 0,
+    Succeeded = 1,
+    FailedTimeout = 2,
+    FailedNoRoute = 3,
+    FailedError = 4,
+    FailedIncorrectPaymentDetails = 5,
+    FailedInsufficientBalance = 6,
+}
+impl PaymentState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::InFlight => "IN_FLIGHT",
+            Self::Succeeded => "SUCCEEDED",
+            Self::FailedTimeout => "FAILED_TIMEOUT",
+            Self::FailedNoRoute => "FAILED_NO_ROUTE",
+            Self::FailedError => "FAILED_ERROR",
+            Self::FailedIncorrectPaymentDetails => "FAILED_INCORRECT_PAYMENT_DETAILS",
+            Self::FailedInsufficientBalance => "FAILED_INSUFFICIENT_BALANCE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IN_FLIGHT" => Some(Self::InFlight),
+            "SUCCEEDED" => Some(Self::Succeeded),
+            "FAILED_TIMEOUT" => Some(Self::FailedTimeout),
+            "FAILED_NO_ROUTE" => Some(Self::FailedNoRoute),
+            "FAILED_ERROR" => Some(Self::FailedError),
+            "FAILED_INCORRECT_PAYMENT_DETAILS" => {
+                Some(Self::FailedIncorrectPaymentDetails)
+            }
+            "FAILED_INSUFFICIENT_BALANCE" => Some(Self::FailedInsufficientBalance),
             _ => None,
         }
     }
@@ -337,6 +510,7 @@ pub mod router_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Outgoing payments. Only a macaroon with a budget can pay. For other callers, every payment fails without an HTLC.
     #[derive(Debug, Clone)]
     pub struct RouterClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -417,6 +591,183 @@ pub mod router_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Pays a BOLT 11 invoice through one of the front nodes, and streams the payment's state until it is final.
+        pub async fn send_payment_v2(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SendPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::super::lnrpc::Payment>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/SendPaymentV2",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "SendPaymentV2"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Streams a payment's state until it is final.
+        pub async fn track_payment_v2(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrackPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::super::lnrpc::Payment>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/TrackPaymentV2",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "TrackPaymentV2"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Streams the payments that are in flight, and then every start and end of a payment.
+        pub async fn track_payments(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrackPaymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::super::lnrpc::Payment>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/TrackPayments",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "TrackPayments"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Returns the fee estimate of the front node that would pay.
+        pub async fn estimate_route_fee(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RouteFeeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RouteFeeResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/EstimateRouteFee",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "EstimateRouteFee"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Always returns a failed attempt.
+        pub async fn send_to_route_v2(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SendToRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::lnrpc::HtlcAttempt>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/SendToRouteV2",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "SendToRouteV2"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// For clients of LND 0.20 and earlier.
+        pub async fn send_payment(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SendPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PaymentStatus>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/SendPayment",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "SendPayment"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// For clients of LND 0.20 and earlier.
+        pub async fn track_payment(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrackPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PaymentStatus>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/TrackPayment",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "TrackPayment"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// For clients of LND 0.20 and earlier. Always returns a failure.
+        pub async fn send_to_route(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SendToRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SendToRouteResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/routerrpc.Router/SendToRoute",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("routerrpc.Router", "SendToRoute"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Only called on front nodes. Replicas refuse it.
         pub async fn htlc_interceptor(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -443,6 +794,7 @@ pub mod router_client {
                 .insert(GrpcMethod::new("routerrpc.Router", "HtlcInterceptor"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Only called on front nodes. Replicas refuse it.
         pub async fn subscribe_htlc_events(
             &mut self,
             request: impl tonic::IntoRequest<super::SubscribeHtlcEventsRequest>,
@@ -483,38 +835,110 @@ pub mod router_server {
     /// Generated trait containing gRPC methods that should be implemented for use with RouterServer.
     #[async_trait]
     pub trait Router: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the HtlcInterceptor method.
-        type HtlcInterceptorStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<
-                    super::ForwardHtlcInterceptRequest,
-                    tonic::Status,
-                >,
-            >
-            + std::marker::Send
-            + 'static;
+        /// Pays a BOLT 11 invoice through one of the front nodes, and streams the payment's state until it is final.
+        async fn send_payment_v2(
+            &self,
+            request: tonic::Request<super::SendPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::super::lnrpc::Payment>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Streams a payment's state until it is final.
+        async fn track_payment_v2(
+            &self,
+            request: tonic::Request<super::TrackPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::super::lnrpc::Payment>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Streams the payments that are in flight, and then every start and end of a payment.
+        async fn track_payments(
+            &self,
+            request: tonic::Request<super::TrackPaymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::super::lnrpc::Payment>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the fee estimate of the front node that would pay.
+        async fn estimate_route_fee(
+            &self,
+            request: tonic::Request<super::RouteFeeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RouteFeeResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Always returns a failed attempt.
+        async fn send_to_route_v2(
+            &self,
+            request: tonic::Request<super::SendToRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::lnrpc::HtlcAttempt>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// For clients of LND 0.20 and earlier.
+        async fn send_payment(
+            &self,
+            request: tonic::Request<super::SendPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::PaymentStatus>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// For clients of LND 0.20 and earlier.
+        async fn track_payment(
+            &self,
+            request: tonic::Request<super::TrackPaymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::PaymentStatus>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// For clients of LND 0.20 and earlier. Always returns a failure.
+        async fn send_to_route(
+            &self,
+            request: tonic::Request<super::SendToRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SendToRouteResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Only called on front nodes. Replicas refuse it.
         async fn htlc_interceptor(
             &self,
             request: tonic::Request<
                 tonic::Streaming<super::ForwardHtlcInterceptResponse>,
             >,
         ) -> std::result::Result<
-            tonic::Response<Self::HtlcInterceptorStream>,
+            tonic::Response<BoxStream<super::ForwardHtlcInterceptRequest>>,
             tonic::Status,
-        >;
-        /// Server streaming response type for the SubscribeHtlcEvents method.
-        type SubscribeHtlcEventsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::HtlcEvent, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Only called on front nodes. Replicas refuse it.
         async fn subscribe_htlc_events(
             &self,
             request: tonic::Request<super::SubscribeHtlcEventsRequest>,
         ) -> std::result::Result<
-            tonic::Response<Self::SubscribeHtlcEventsStream>,
+            tonic::Response<BoxStream<super::HtlcEvent>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
+    /// Outgoing payments. Only a macaroon with a budget can pay. For other callers, every payment fails without an HTLC.
     #[derive(Debug)]
     pub struct RouterServer<T> {
         inner: Arc<T>,
@@ -591,6 +1015,54 @@ pub mod router_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
+                "/routerrpc.Router/SendPaymentV2" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::send_payment_v2(service, request))
+                }
+                "/routerrpc.Router/TrackPaymentV2" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::track_payment_v2(service, request))
+                }
+                "/routerrpc.Router/TrackPayments" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::track_payments(service, request))
+                }
+                "/routerrpc.Router/EstimateRouteFee" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::estimate_route_fee(service, request))
+                }
+                "/routerrpc.Router/SendToRouteV2" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::send_to_route_v2(service, request))
+                }
+                "/routerrpc.Router/SendPayment" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::send_payment(service, request))
+                }
+                "/routerrpc.Router/TrackPayment" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .server_streaming(&self.inner, |service, request| T::track_payment(service, request))
+                }
+                "/routerrpc.Router/SendToRoute" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::send_to_route(service, request))
+                }
                 "/routerrpc.Router/HtlcInterceptor" => {
                     #[allow(non_camel_case_types)]
                     struct HtlcInterceptorSvc<T: Router>(pub Arc<T>);
@@ -600,7 +1072,9 @@ pub mod router_server {
                         super::ForwardHtlcInterceptResponse,
                     > for HtlcInterceptorSvc<T> {
                         type Response = super::ForwardHtlcInterceptRequest;
-                        type ResponseStream = T::HtlcInterceptorStream;
+                        type ResponseStream = BoxStream<
+                            super::ForwardHtlcInterceptRequest,
+                        >;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,

@@ -1,10 +1,9 @@
 //! A client for one replica's API, with TLS, a macaroon and timeouts.
 
 pub use crate::call_error::CallError;
-use mux_proto::lndapi::invoicesrpc::invoices_client::InvoicesClient;
-use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
-use mux_proto::lndapi::routerrpc::router_client::RouterClient;
+use mux_proto::invoicesrpc::invoices_client::InvoicesClient;
 use mux_proto::lnmux::{self, service_client::ServiceClient as LnmuxClient};
+use mux_proto::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::{
     AddInvoiceRequest, AddInvoiceResponse, AddMemberRequest, AddWebhookRequest, AddWebhookResponse,
     CancelInvoiceRequest, Consistency, CreateLoginTicketRequest, GetInvoiceRequest, GetStatusRequest,
@@ -15,6 +14,7 @@ use mux_proto::mux::v1::{
     invoice_service_client::InvoiceServiceClient, offer_service_client::OfferServiceClient,
     sending_service_client::SendingServiceClient, webhook_service_client::WebhookServiceClient,
 };
+use mux_proto::routerrpc::router_client::RouterClient;
 use mux_raft::{
     network::{ChannelError, PeerChannel},
     types::{PaymentHash, Preimage},

@@ -211,7 +211,7 @@ impl Lnd {
     /// Connects to a peer, unless it is connected.
     pub async fn connect(&self, peer: &Peer) -> Result<()> {
         let addr = rpc::PeerAddress { pubkey: peer.pubkey.clone(), host: peer.peers.to_string() };
-        let connect = rpc::ConnectPeer { addr: Some(addr) };
+        let connect = rpc::ConnectPeer { addr: Some(addr), timeout: 0 };
         match self.client.call::<_, rpc::EmptyMessage>("/lnrpc.Lightning/ConnectPeer", connect).await {
             Err(status) if !status.message().contains("already connected") => Err(status.into()),
             _ => Ok(()),

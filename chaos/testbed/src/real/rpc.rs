@@ -3,7 +3,7 @@
 
 #![allow(missing_docs, reason = "LND's API reference describes the messages")]
 
-use mux_proto::lnrpc::ChannelAcceptRequest;
+use mux_proto::lnrpc::{ChannelAcceptRequest, ChannelAcceptResponse};
 use mux_proto::mux::v1::AddInvoiceResponse;
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft::types::PaymentHash;
@@ -31,11 +31,13 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-pub use mux_proto::lndapi::lnrpc::{
+pub use mux_proto::lnrpc::{
     AddInvoiceResponse as CreatedInvoice, BakeMacaroonRequest, BakeMacaroonResponse, ChanInfoRequest,
-    ChannelEdge, Failure, Hop, HopHint, HtlcAttempt as Attempt, Invoice, MacaroonPermission, MppRecord,
+    ChannelEdge, ConnectPeerRequest as ConnectPeer, DisconnectPeerRequest as DisconnectPeer, Failure, Hop,
+    HopHint, HtlcAttempt as Attempt, Invoice, LightningAddress as PeerAddress, MacaroonPermission, MppRecord,
     Route, RouteHint, payment::PaymentStatus,
 };
+pub use mux_proto::routerrpc::SendToRouteRequest as SendToRoute;
 
 /// Timeout for a unary call.
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
@@ -52,26 +54,6 @@ pub struct SendMany {
     pub sat_by_address: HashMap<String, i64>,
     #[prost(uint64, tag = "4")]
     pub sat_per_vbyte: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct ConnectPeer {
-    #[prost(message, optional, tag = "1")]
-    pub addr: Option<PeerAddress>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct DisconnectPeer {
-    #[prost(string, tag = "1")]
-    pub pub_key: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct PeerAddress {
-    #[prost(string, tag = "1")]
-    pub pubkey: String,
-    #[prost(string, tag = "2")]
-    pub host: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -105,16 +87,6 @@ impl OpenChannel {
         let node_pubkey = hex::decode(pubkey).expect("a node should report its key in hex");
         Self { sat_per_vbyte: 10, node_pubkey, local_funding_amount, ..Self::default() }
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ChannelAcceptResponse {
-    #[prost(bool, tag = "1")]
-    accept: bool,
-    #[prost(bytes = "vec", tag = "2")]
-    pending_chan_id: Vec<u8>,
-    #[prost(bool, tag = "11")]
-    zero_conf: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -206,19 +178,6 @@ impl Payment {
         let ns = last.unwrap_or(self.creation_time_ns) - self.creation_time_ns;
         Duration::from_nanos(ns.try_into().unwrap_or_default())
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct SendToRoute {
-    #[prost(bytes = "vec", tag = "1")]
-    pub payment_hash: Vec<u8>,
-    #[prost(message, optional, tag = "2")]
-    pub route: Option<Route>,
-    /// Whether the payment stays open for further parts after a temporary failure.
-    #[prost(bool, tag = "3")]
-    pub skip_temp_err: bool,
-    #[prost(map = "uint64, bytes", tag = "4")]
-    pub first_hop_custom_records: HashMap<u64, Vec<u8>>,
 }
 
 /// A message whose fields the tests ignore.
@@ -344,9 +303,14 @@ impl Client {
         let mut requests: Streaming<ChannelAcceptRequest> =
             grpc.streaming(request, path, ProstCodec::default()).await?.into_inner();
         while let Some(request) = requests.message().await? {
-            let pending_chan_id = request.pending_chan_id.to_vec();
+            let pending_chan_id = request.pending_chan_id;
             let _ = responses
-                .send(ChannelAcceptResponse { accept: true, pending_chan_id, zero_conf: true })
+                .send(ChannelAcceptResponse {
+                    accept: true,
+                    pending_chan_id,
+                    zero_conf: true,
+                    ..Default::default()
+                })
                 .await;
         }
         Ok(())

@@ -2,8 +2,9 @@
 
 use crate::support::{SOON, TestCluster, wait_until};
 use mux_proto::{
-    lndapi::{lnrpc::payment::PaymentStatus, routerrpc::SendPaymentRequest},
+    lnrpc::payment::PaymentStatus,
     mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState, add_invoice_request::What},
+    routerrpc::SendPaymentRequest,
 };
 use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::{

@@ -1,11 +1,11 @@
 //! Uses the LND-compatible API of a whole cluster, as an application written for LND would.
 
 use crate::support::{SOON, TestCluster, wait_until};
-use mux_proto::lndapi::invoicesrpc::{
+use mux_proto::invoicesrpc::{
     AddHoldInvoiceRequest, CancelInvoiceMsg, SettleInvoiceMsg, SubscribeSingleInvoiceRequest,
 };
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState::{self, Accepted, Canceled, Open, Settled};
-use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
+use mux_proto::lnrpc::invoice::InvoiceState::{self, Accepted, Canceled, Open, Settled};
+use mux_proto::lnrpc::{Invoice, InvoiceSubscription};
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::Preimage;
 use mux_testbed::{

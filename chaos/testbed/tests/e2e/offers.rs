@@ -5,7 +5,7 @@ mod outages;
 use crate::applications::json_client::{JsonClient, text};
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use axum::{Json, Router, routing::post};
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_proto::mux::v1::{BudgetLimits, Invoice, InvoiceState};
 use mux_raft::types::{Msat, PaymentHash};
 use mux_testbed::offer_wallet::{OfferWallet, payment_plan};

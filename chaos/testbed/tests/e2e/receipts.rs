@@ -5,8 +5,8 @@ mod rollback;
 mod takeover;
 
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
-use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
 use mux_proto::lndsim::v1::Stage;
+use mux_proto::lnrpc::{Invoice, InvoiceSubscription};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::cluster::ports;

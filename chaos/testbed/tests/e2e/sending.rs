@@ -11,15 +11,13 @@ mod slow_nodes;
 use crate::restore::{kill_all, restore};
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::{
-    lndapi::{
-        lnrpc::{Payment, payment::PaymentStatus},
-        routerrpc::{SendPaymentRequest, TrackPaymentRequest},
-    },
     lndsim::v1::{SetPayingRequest, StopChainBackendRequest},
+    lnrpc::{Payment, payment::PaymentStatus},
     mux::v1::{
         BakeSpendingMacaroonRequest, BudgetLimits, GetSendingStatusRequest, ReconcilePaymentsRequest,
         SetBudgetRequest,
     },
+    routerrpc::{SendPaymentRequest, TrackPaymentRequest},
 };
 use mux_testbed::{
     cluster::{ClusterOptions, ReplicaClient},

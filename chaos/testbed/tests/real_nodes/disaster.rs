@@ -5,7 +5,7 @@ use super::rpc::EmptyMessage;
 use super::{AMOUNT_MSAT, Backend, HoldInvoice, Network, PERMISSIONS, Payee, SendPayment, TIMEOUT, invoice};
 use crate::holds::assert_collected;
 use crate::payout_shares::{add_application, with_macaroon};
-use mux_proto::lndapi::lnrpc::{self, InvoiceSubscription};
+use mux_proto::lnrpc::{self, InvoiceSubscription};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState};
 use mux_raft::machine::sending::AttemptTag;
 use mux_raft::types::PaymentHash;

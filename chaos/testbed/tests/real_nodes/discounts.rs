@@ -5,7 +5,7 @@ use super::hub::FAST_GOSSIP;
 use super::payments::{AMOUNT_MSAT, hash_of};
 use super::payouts::{PayingSetup, Payouts};
 use super::{Backend, Lnd, Network, PERMISSIONS, SendPayment, invoice, rpc, wait_until};
-use mux_proto::lndapi::lnrpc::{ChanInfoRequest, ChannelEdge, PaymentFailureReason};
+use mux_proto::lnrpc::{ChanInfoRequest, ChannelEdge, PaymentFailureReason};
 use mux_proto::mux::v1::InvoiceState;
 use serde_json::Value;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 //! hold invoice.
 
 use super::{Backend, Firewall, Lnd, Network, Payment, SendPayment, rpc, wait_until};
-use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
-use mux_proto::lndapi::lnrpc::{HopHint, RouteHint};
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
 use mux_proto::lnrpc::Htlc;
+use mux_proto::lnrpc::{HopHint, RouteHint};
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::Preimage;
 use prost::Message;

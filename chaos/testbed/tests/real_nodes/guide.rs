@@ -16,7 +16,7 @@ use super::{
     Backend, CAPACITY, Cln, Lnd, Network, PAYER, PERMISSIONS, SendPayment, TIMEOUT, rpc, wait_until,
 };
 use machines::Machines;
-use mux_proto::lndapi::lnrpc::ListInvoiceResponse;
+use mux_proto::lnrpc::ListInvoiceResponse;
 use page::{Command, Page};
 use serde_json::Value;
 use std::{

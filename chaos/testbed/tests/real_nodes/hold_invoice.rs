@@ -2,8 +2,8 @@
 
 use super::rpc::{EmptyMessage, PaymentStatus};
 use super::{Lnd, Network, Payment, SendPayment, TIMEOUT, wait_until};
-use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
-use mux_proto::lndapi::lnrpc::{self as api, invoice::InvoiceState};
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
+use mux_proto::lnrpc::{self as api, invoice::InvoiceState};
 use mux_proto::lnrpc::{ChannelPoint, CloseChannelRequest, channel_point::FundingTxid};
 use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::cluster::until;

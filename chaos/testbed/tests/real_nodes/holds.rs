@@ -5,7 +5,7 @@
 //! That payer has a separate channel, so that a force-close by LND cannot save the cluster's HTLCs.
 
 use crate::network::{Backend, HELD_MSAT, HoldInvoice, Network, Payee, SendPayment, TIMEOUT, wait_until};
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::{
     self as api,
     invoice::InvoiceState::{Accepted, Settled},
 };

@@ -10,10 +10,8 @@
 
 use super::{Backend, CAPACITY, Lnd, Network, Payment, Peer, SendPayment, TIMEOUT, proxy, rpc, wait_until};
 use lightning_invoice::Bolt11Invoice;
-use mux_proto::lndapi::invoicesrpc::{
-    AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg, SettleInvoiceMsg,
-};
-use mux_proto::lndapi::lnrpc::{self as api, invoice::InvoiceState};
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg, SettleInvoiceMsg};
+use mux_proto::lnrpc::{self as api, invoice::InvoiceState};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse};
 use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::cluster::until;
@@ -280,8 +278,12 @@ impl SentHtlc {
     fn send(sender: &Lnd, payment_hash: Vec<u8>, route: rpc::Route) -> Self {
         let (client, hops, outcome) = (sender.client.clone(), route.hops.len(), Arc::new(OnceLock::new()));
         let sent = Self(Arc::clone(&outcome));
-        let request =
-            rpc::SendToRoute { payment_hash, route: Some(route), skip_temp_err: true, ..Default::default() };
+        let request = rpc::SendToRoute {
+            payment_hash: payment_hash.into(),
+            route: Some(route),
+            skip_temp_err: true,
+            ..Default::default()
+        };
         tokio::spawn(async move {
             let failed = |failure: rpc::Failure| HtlcOutcome::Failed {
                 code: failure.code,

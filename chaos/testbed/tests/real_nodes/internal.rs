@@ -4,7 +4,7 @@ use super::ledger::{add_application, rows};
 use super::offers::RELAY_ALL;
 use super::payouts::{Order, Payouts, succeeded};
 use super::{Backend, Network, rpc};
-use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
 use mux_proto::mux::v1::InvoiceState;
 use serde_json::{Value, json};
 use std::path::Path;

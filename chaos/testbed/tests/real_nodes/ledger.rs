@@ -4,7 +4,7 @@ use super::payments::{front_nodes_of, hash_of};
 use super::payouts::{Order, PayingSetup, Payouts, succeeded};
 use super::{Backend, CAPACITY, Cln, Network, SendPayment, TIMEOUT, proxy, rpc};
 use lightning_invoice::Bolt11Invoice;
-use mux_proto::lndapi::lnrpc::PaymentFailureReason;
+use mux_proto::lnrpc::PaymentFailureReason;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState};
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{ReplicaClient, until};

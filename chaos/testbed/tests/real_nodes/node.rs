@@ -1,8 +1,8 @@
 //! The testbed's real LND, with calls that fail the scenario on an error.
 
 use super::{Backend, Peer, SendPayment, chain::Chain, rpc, wait_until};
-use mux_proto::lndapi::lnrpc::{ChannelBalanceRequest, ChannelBalanceResponse};
 use mux_proto::lnrpc::{Channel, GetInfoResponse, WalletState};
+use mux_proto::lnrpc::{ChannelBalanceRequest, ChannelBalanceResponse};
 use mux_testbed::real;
 use std::{net::SocketAddr, path::Path};
 

@@ -2,7 +2,7 @@
 
 use crate::holds::{assert_collected, network};
 use crate::network::{Backend, HoldInvoice, Network, Payee, SendPayment, TIMEOUT, invoice, wait_until};
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState::Accepted;
+use mux_proto::lnrpc::invoice::InvoiceState::Accepted;
 use mux_testbed::cluster::{fetch, until};
 
 const WARNING: &str = "hold invoices cannot be paid through this channel";

@@ -3,9 +3,9 @@
 use super::payouts::{Order, PayingSetup, Payouts, payments, succeeded};
 use super::{Backend, TIMEOUT, wait_until};
 use futures::future::select;
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::lnrpc::{self, Payment};
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
+use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::{self, Payment};
 use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction as Action};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;

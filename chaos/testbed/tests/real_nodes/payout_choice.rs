@@ -2,8 +2,8 @@
 
 use super::payouts::{Order, PayingSetup, Payouts, SEND, TRACK, bake_paying, payments, succeeded};
 use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc, wait_until};
-use mux_proto::lndapi::lnrpc;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::lnrpc;
+use mux_proto::routerrpc::SendPaymentRequest;
 use muxd::input::payment_request::parse_foreign_invoice;
 use muxd_front_node::TAG_RECORD;
 use secp256k1::{SECP256K1, SecretKey};
@@ -26,7 +26,7 @@ async fn invoice_of(payee: &Lnd, value: i64) -> Order {
 
 /// Waits until a front node's estimate of the fee to the shop fits.
 async fn wait_fee(setup: &Payouts, at: usize, fits: impl Fn(i64) -> bool) {
-    use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
+    use mux_proto::routerrpc::{RouteFeeRequest, RouteFeeResponse};
     let dest = hex::decode(&setup.network.payers[1].pubkey).unwrap().into();
     let request = RouteFeeRequest { dest, amt_sat: 1_000, ..Default::default() };
     let estimate = || async {

@@ -7,13 +7,11 @@ use bitcoin::secp256k1::{Secp256k1, SecretKey};
 use lightning_invoice::{
     PaymentSecret, RawBolt11Invoice, RawTaggedField, SignedRawBolt11Invoice, TaggedField,
 };
-use mux_proto::lndapi::invoicesrpc::{
-    AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg, SettleInvoiceMsg,
-};
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
-use mux_proto::lndapi::routerrpc::{SendPaymentRequest, TrackPaymentRequest, TrackPaymentsRequest};
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg, SettleInvoiceMsg};
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
+use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::{self, Payment, PaymentFailureReason};
+use mux_proto::routerrpc::{SendPaymentRequest, TrackPaymentRequest, TrackPaymentsRequest};
 use mux_raft::types::Preimage;
 use serde_json::{Value, json};
 use std::net::SocketAddr;

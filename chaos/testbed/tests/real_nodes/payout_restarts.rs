@@ -3,7 +3,7 @@
 use super::payouts::{Order, PayingSetup, Payouts, paid, payments, succeeded};
 use super::{Backend, Network, RpcClient, TIMEOUT, wait_until};
 use futures::{StreamExt as _, stream};
-use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lnrpc::Payment;
 use mux_testbed::cluster::until;
 use std::cell::Cell;
 use std::collections::BTreeSet;

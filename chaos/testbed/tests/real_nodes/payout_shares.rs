@@ -3,11 +3,9 @@
 use crate::network::payouts::{Order, Payouts, SEND, payments, succeeded};
 use crate::network::{Backend, RpcClient, wait_until};
 use futures::future::join_all;
-use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg};
-use mux_proto::lndapi::lnrpc::{
-    EstimateFeeRequest, EstimateFeeResponse, Payment, PaymentFailureReason as Reason,
-};
-use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg};
+use mux_proto::lnrpc::{EstimateFeeRequest, EstimateFeeResponse, Payment, PaymentFailureReason as Reason};
+use mux_proto::routerrpc::{RouteFeeRequest, RouteFeeResponse};
 use mux_testbed::real::CAPACITY;
 use std::path::Path;
 use tonic::Code;

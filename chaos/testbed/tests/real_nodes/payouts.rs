@@ -1,10 +1,10 @@
 //! A network in which the cluster pays: alice and bob each have a channel to a hub, which has one to a shop.
 
 use super::{Backend, CAPACITY, Lnd, Network, PERMISSIONS, Peer, proxy, rpc};
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::lnrpc::{self, ListPaymentsRequest, ListPaymentsResponse, Payment};
-use mux_proto::lndapi::routerrpc::{SendPaymentRequest, TrackPaymentRequest};
+use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::{self, ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_proto::mux::v1::{Budget, BudgetLimits, SetBudgetRequest};
+use mux_proto::routerrpc::{SendPaymentRequest, TrackPaymentRequest};
 use mux_testbed::cluster::{CommandOutput, until};
 use muxd::config::Config;
 use muxd::input::payment_request::parse_foreign_invoice;

@@ -1,8 +1,8 @@
 //! Tests the read-only calls that a replica answers with the help of its front nodes, and message signatures.
 
 use super::{Backend, Network, PERMISSIONS, TIMEOUT, rpc};
-use mux_proto::lndapi::chainrpc::BlockEpoch;
-use mux_proto::lndapi::lnrpc::{self as api, channel_event_update::UpdateType, peer_event::EventType};
+use mux_proto::chainrpc::BlockEpoch;
+use mux_proto::lnrpc::{self as api, channel_event_update::UpdateType, peer_event::EventType};
 use mux_testbed::cluster::until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;

@@ -3,8 +3,8 @@
 use crate::network::payouts::{Order, Payouts, paid, succeeded};
 use crate::network::{Backend, Network, RpcClient, wait_until};
 use futures::{StreamExt as _, stream};
-use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
-use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
+use mux_proto::lnrpc::{self, Payment, PaymentFailureReason};
+use mux_proto::routerrpc::{RouteFeeRequest, RouteFeeResponse};
 use mux_testbed::cluster::until;
 use std::cell::Cell;
 use std::collections::BTreeSet;

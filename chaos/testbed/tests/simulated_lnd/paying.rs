@@ -1,10 +1,10 @@
 //! Outgoing payments over gRPC: the paying macaroon, its expiry, and delayed requests.
 
 use crate::support::{SOON, WithMacaroon, channel_to, control, macaroon};
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1 as ctl,
     lnrpc::{Payment, PaymentFailureReason, payment::PaymentStatus},
     routerrpc::{SendPaymentRequest, TrackPaymentRequest},
-    v1 as ctl,
 };
 use mux_testbed::{
     cluster::until,

@@ -161,7 +161,7 @@ impl Schemas<'_> {
                 "type": "object",
                 "description": comment(&message.parent_file(), message.path()),
                 "properties": properties,
-                "additionalProperties": super::read::ignores_unknown_fields(message),
+                "additionalProperties": false,
             });
             self.all.insert(name.to_owned(), described);
         }

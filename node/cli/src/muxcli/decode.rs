@@ -6,7 +6,7 @@ use super::output::{self, json, pairs, table, yes};
 use super::qr;
 use bitcoin::hashes::Hash as _;
 use lightning_invoice::{Currency, DEFAULT_EXPIRY_TIME, DEFAULT_MIN_FINAL_CLTV_EXPIRY_DELTA, RouteHintHop};
-use mux_proto::lndapi::lnrpc::BlindedPaymentPath;
+use mux_proto::lnrpc::BlindedPaymentPath;
 use mux_raft::clock::{Clock, SystemClock};
 use muxd_common::input::amount::format_amount;
 use muxd_common::input::foreign_invoice::ForeignInvoice;

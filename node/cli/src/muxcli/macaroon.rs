@@ -7,7 +7,7 @@ use super::output::{print_secret, render, warn};
 use super::root_keys::{self, STANDARD_NAMES};
 use crate::macaroon_file;
 use clap::{Args, Subcommand};
-use mux_proto::lndapi::lnrpc::{BakeMacaroonRequest, DeleteMacaroonIdRequest, MacaroonPermission};
+use mux_proto::lnrpc::{BakeMacaroonRequest, DeleteMacaroonIdRequest, MacaroonPermission};
 use mux_proto::mux::v1::NameRootKeyRequest;
 use muxd_common::input::count::count;
 use muxd_common::input::duration;

@@ -4,7 +4,7 @@ use super::connect::{ApplicationApi, Client, LightningApi};
 use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{render, table};
-use mux_proto::lndapi::lnrpc::ListMacaroonIDsRequest;
+use mux_proto::lnrpc::ListMacaroonIDsRequest;
 use mux_proto::mux::v1::{ListRootKeysRequest, RootKeyInfo};
 use muxd_common::time::format_ms;
 use muxd_replica::macaroon::Standard;

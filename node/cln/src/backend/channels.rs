@@ -3,7 +3,7 @@
 use super::session::Session;
 use crate::rpc::{ListedHtlc, PeerChannel};
 use mux_machine::types::{NodePubkey, PaymentHash};
-use mux_proto::lndapi::lnrpc::ListChannelsRequest;
+use mux_proto::lnrpc::ListChannelsRequest;
 use mux_proto::lnrpc::{
     Channel, ChannelCloseSummary, ChannelConstraints, ClosedChannelsResponse, Htlc, ListChannelsResponse,
 };

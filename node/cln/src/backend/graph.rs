@@ -65,9 +65,10 @@ fn edge(
         chan_point: String::new(),
         capacity: satoshis(capacity_msat),
         node1_pub: ends[0].0.to_string(),
-        node1_policy: ends[0].1,
+        node1_policy: ends[0].1.take(),
         node2_pub: ends[1].0.to_string(),
-        node2_policy: ends[1].1,
+        node2_policy: ends[1].1.take(),
+        ..Default::default()
     }
 }
 
@@ -97,9 +98,13 @@ impl Session {
             edge(half.short_channel_id.0, half.amount_msat, [(half.source, Some(policy)), (node, None)])
         };
         Ok(NodeInfo {
-            node: Some(LightningNode { alias: nodes.pop().map(|node| node.alias).unwrap_or_default() }),
+            node: Some(LightningNode {
+                alias: nodes.pop().map(|node| node.alias).unwrap_or_default(),
+                ..Default::default()
+            }),
             num_channels: u32::try_from(with_others + with_us).unwrap_or(u32::MAX),
             channels: channels.iter().filter(|_| request.include_channels).map(convert).collect(),
+            ..Default::default()
         })
     }
 

@@ -216,6 +216,7 @@ impl Session {
             synced_to_chain: !is_syncing && time.is_recent((self.clock)()),
             best_header_timestamp: time.unix_s.cast_signed(),
             version: format!("{CLN_PREFIX}{}{suffix}", info.version),
+            #[allow(deprecated, reason = "LND still sets it")]
             chains: vec![Chain { chain: "bitcoin".into(), network }],
             require_htlc_interceptor: true,
             store_final_htlc_resolutions: true,

@@ -8,7 +8,7 @@ use bitcoin::secp256k1::{Message, PublicKey, Secp256k1};
 use bytes::{Buf as _, Bytes};
 use lightning_invoice::{Bolt11ParseError, RawBolt11Invoice, RawTaggedField, SignedRawBolt11Invoice};
 use mux_machine::types::PaymentHash;
-use mux_proto::lndapi::lnrpc::{BlindedHop, BlindedPath, BlindedPaymentPath};
+use mux_proto::lnrpc::{BlindedHop, BlindedPath, BlindedPaymentPath};
 use sha2::{Digest as _, Sha256};
 use std::str::FromStr;
 

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
-use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Number;
 use std::collections::HashMap;
 use std::fmt;
@@ -28,12 +28,6 @@ pub fn read(kind: &MessageDescriptor, text: &[u8]) -> anyhow::Result<DynamicMess
     // serde_json rejects nesting deeper than 128 levels.
     let mut reader = serde_json::Deserializer::from_slice(text);
     Message(kind).deserialize(&mut reader).map_err(|error| anyhow!(position_first(&error.to_string())))
-}
-
-/// Returns whether to ignore unknown JSON fields, which is done only in requests for outgoing payments. Our protos omit
-/// some of LND's fields there, and the client must get a failed payment instead of a parse error.
-pub fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
-    matches!(kind.parent_file().name(), "lndapi/payments.proto" | "lndapi/router.proto")
 }
 
 /// Moves the line and column to the start of a serde_json error message, as in LND's messages.
@@ -66,10 +60,6 @@ impl<'de> Visitor<'de> for Message<'_> {
         let mut seen = Vec::new();
         while let Some(name) = entries.next_key::<String>()? {
             let field = self.0.get_field_by_json_name(&name).or_else(|| self.0.get_field_by_name(&name));
-            if field.is_none() && ignores_unknown_fields(self.0) {
-                entries.next_value::<IgnoredAny>()?;
-                continue;
-            }
             let field = field.ok_or_else(|| A::Error::custom(format!("unknown field {name:?}")))?;
             if seen.contains(&field.number()) {
                 return Err(A::Error::custom(format!("duplicate field {name:?}")));

@@ -4,7 +4,6 @@ use super::permissions::is_permitted;
 use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon, NodeKind};
 use http::uri::PathAndQuery;
 use mux_machine::types::NodePubkey;
-use mux_proto::lndapi;
 use mux_proto::lnrpc::{ChanInfoRequest, ChannelEdge, NodeInfo, NodeInfoRequest};
 use mux_raft_io::PeerChannel;
 use muxd_lightning::screen::InboundFee;
@@ -16,7 +15,11 @@ use tonic_prost::ProstCodec;
 impl LndClient {
     /// Looks a node up in the graph, optionally with its announced channels.
     pub async fn node_info(&self, node: &NodePubkey, include_channels: bool) -> Result<NodeInfo, LndError> {
-        let request = Request::new(NodeInfoRequest { pub_key: node.to_string(), include_channels });
+        let request = Request::new(NodeInfoRequest {
+            pub_key: node.to_string(),
+            include_channels,
+            ..Default::default()
+        });
         let path = PathAndQuery::from_static("/lnrpc.Lightning/GetNodeInfo");
         self.once("GetNodeInfo", async {
             self.by_path().await?.unary(request, path, ProstCodec::default()).await
@@ -41,10 +44,10 @@ impl LndClient {
         }
         // A zero-conf channel keeps its alias in circuit keys, but the graph drops the alias when it is announced.
         let request = match self.channel_point(chan_id) {
-            Some(chan_point) => ChanInfoRequest { chan_id: 0, chan_point },
+            Some(chan_point) => ChanInfoRequest { chan_id: 0, chan_point, ..Default::default() },
             None => ChanInfoRequest { chan_id, ..Default::default() },
         };
-        let edge: lndapi::lnrpc::ChannelEdge = self.relay("/lnrpc.Lightning/GetChanInfo", request).await?;
+        let edge: ChannelEdge = self.relay("/lnrpc.Lightning/GetChanInfo", request).await?;
         let own = if edge.node1_pub == node.to_string() { edge.node1_policy } else { edge.node2_policy };
         let own = own.unwrap_or_default();
         Ok(InboundFee { base_msat: own.inbound_fee_base_msat, rate_ppm: own.inbound_fee_rate_milli_msat })

@@ -2,7 +2,7 @@
 
 use super::{LndClient, LndError, Refusal};
 use crate::permissions::MacaroonRole;
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::{
     BakeMacaroonRequest, BakeMacaroonResponse, CheckMacPermRequest, DeleteMacaroonIdRequest,
     DeleteMacaroonIdResponse, MacaroonPermission,
 };

@@ -5,13 +5,11 @@ use crate::LOG_INDEX;
 use crate::tls_net::causes;
 use futures::stream;
 use mux_machine::types::PaymentHash;
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
-use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
-use mux_proto::lndapi::routerrpc::router_client::RouterClient;
-use mux_proto::lndapi::routerrpc::{
-    RouteFeeRequest, RouteFeeResponse, SendPaymentRequest, TrackPaymentRequest,
-};
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
+use mux_proto::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_proto::mux::proxy::v1::CapReport;
+use mux_proto::routerrpc::router_client::RouterClient;
+use mux_proto::routerrpc::{RouteFeeRequest, RouteFeeResponse, SendPaymentRequest, TrackPaymentRequest};
 use mux_raft_io::PeerChannel;
 use muxd_common::macaroon::Macaroon;
 use parking_lot::Mutex;

@@ -7,7 +7,7 @@ use super::permissions::is_permitted;
 use super::{LndClient, LndError};
 use bytes::Bytes;
 use mux_machine::types::Preimage;
-use mux_proto::lndapi::lnrpc::{Invoice, lightning_client::LightningClient};
+use mux_proto::lnrpc::{Invoice, lightning_client::LightningClient};
 
 /// The memo that explains the invoice to an operator who lists the front node's invoices.
 const MEMO: &str = "muxd: preimage for a protective force-close, do not pay";

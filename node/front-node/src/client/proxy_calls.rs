@@ -131,5 +131,6 @@ fn interceptor_permission(macaroon: bytes::Bytes) -> CheckMacPermRequest {
         macaroon,
         permissions: vec![MacaroonPermission { entity: "offchain".into(), action: "write".into() }],
         full_method: "/routerrpc.Router/HtlcInterceptor".into(),
+        ..Default::default()
     }
 }

@@ -3,12 +3,10 @@
 use super::graph::{AnnouncedNode, ChannelPeers, Graph, ONION_MESSAGE_BITS, Peers};
 use async_trait::async_trait;
 use mux_machine::types::NodePubkey;
-use mux_proto::lndapi::lnrpc::{
-    self as complete, Feature, ListPeersRequest, ListPeersResponse, PendingChannelsResponse,
-};
 use mux_proto::lnrpc::{
-    ChanInfoRequest, Channel, ChannelEdge, ConnectPeerRequest, DisconnectPeerRequest, GetInfoResponse,
-    LightningAddress, ListChannelsRequest, ListChannelsResponse, NodeInfo, NodeInfoRequest,
+    ChanInfoRequest, Channel, ChannelEdge, ConnectPeerRequest, DisconnectPeerRequest, Feature,
+    GetInfoResponse, LightningAddress, ListChannelsRequest, ListChannelsResponse, ListPeersRequest,
+    ListPeersResponse, NodeInfo, NodeInfoRequest, PendingChannelsResponse,
 };
 use muxd_front_node::permissions::OFFERS;
 use muxd_front_node::{LndClient, LndError, LocalLnd, Refusal};
@@ -85,7 +83,8 @@ impl LndGraph {
     async fn has_channel(&self, node: NodePubkey) -> Result<bool, Status> {
         // In this order, a channel that confirms between the calls is not missed.
         let pending: PendingChannelsResponse = self.call("/lnrpc.Lightning/PendingChannels", ()).await?;
-        let request = ListChannelsRequest { active_only: false, peer: node.0.to_vec().into() };
+        let request =
+            ListChannelsRequest { active_only: false, peer: node.0.to_vec().into(), ..Default::default() };
         let open: ListChannelsResponse = self.call(LIST_CHANNELS, request).await?;
         let opening = pending.pending_open_channels.into_iter().filter_map(|pending| pending.channel);
         let closing = pending.waiting_close_channels.into_iter().filter_map(|pending| pending.channel);
@@ -119,15 +118,17 @@ impl Graph for LndGraph {
     }
 
     async fn node(&self, node: NodePubkey) -> Result<AnnouncedNode, Status> {
-        let request = NodeInfoRequest { pub_key: node.to_string(), include_channels: false };
-        let info: complete::NodeInfo = self.call(GET_NODE_INFO, request).await?;
+        let request =
+            NodeInfoRequest { pub_key: node.to_string(), include_channels: false, ..Default::default() };
+        let info: NodeInfo = self.call(GET_NODE_INFO, request).await?;
         let node = info.node.unwrap_or_default();
         let addresses = node.addresses.into_iter().map(|address| address.addr).collect();
         Ok(AnnouncedNode { relays: relays(&node.features), addresses })
     }
 
     async fn neighbors(&self, node: NodePubkey) -> Result<Vec<(NodePubkey, u64)>, Status> {
-        let request = NodeInfoRequest { pub_key: node.to_string(), include_channels: true };
+        let request =
+            NodeInfoRequest { pub_key: node.to_string(), include_channels: true, ..Default::default() };
         let info: NodeInfo = self.call(GET_NODE_INFO, request).await?;
         Ok(info.channels.iter().filter_map(|edge| neighbor(edge, node)).collect())
     }
@@ -199,9 +200,9 @@ fn channel_peers(channels: &[Channel]) -> ChannelPeers {
 
 fn neighbor(edge: &ChannelEdge, node: NodePubkey) -> Option<(NodePubkey, u64)> {
     let (other, policy) = if key(&edge.node1_pub)? == node {
-        (&edge.node2_pub, edge.node2_policy?)
+        (&edge.node2_pub, edge.node2_policy.as_ref()?)
     } else {
-        (&edge.node1_pub, edge.node1_policy?)
+        (&edge.node1_pub, edge.node1_policy.as_ref()?)
     };
     (!policy.disabled).then_some((key(other)?, edge.capacity.unsigned_abs()))
 }

@@ -1,8 +1,8 @@
 //! The pure accounting of the proxy's cap. A request counts with its fee limit until LND reports what it cost.
 
 use anyhow::bail;
-use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::Payment;
+use mux_proto::lnrpc::payment::PaymentStatus;
 use muxd_front_node::{TAG_RECORD, settled_msat};
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 
 use super::ledger::{DAY_S, Ledger};
 use super::now_s;
-use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
+use mux_proto::lnrpc::{ListPaymentsRequest, Payment};
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;

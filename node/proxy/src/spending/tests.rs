@@ -3,9 +3,9 @@ use super::*;
 use bitcoin::hashes::{Hash as _, sha256};
 use bitcoin::secp256k1::{Secp256k1, SecretKey};
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::lnrpc::{HtlcAttempt, Payment, Route};
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
+use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::{HtlcAttempt, Payment, Route};
 
 const NOW_S: u64 = 1_700_000_000;
 

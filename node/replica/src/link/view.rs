@@ -339,7 +339,7 @@ mod tests {
     fn the_latest_features_show_whether_a_node_refuses_blinded_htlcs() {
         let connection = CurrentConnection::default();
         for (bits, refuses) in [(vec![], false), (vec![9], true), (vec![9, 25], false), (vec![24], false)] {
-            let features = bits.iter().map(|bit| (*bit, Feature {})).collect();
+            let features = bits.iter().map(|bit| (*bit, Feature { ..Default::default() })).collect();
             connection.note_info(&GetInfoResponse { features, ..GetInfoResponse::default() });
             connection.lost();
             assert_eq!(*connection.refuses_blinded.read(), refuses, "{bits:?}");

@@ -6,7 +6,7 @@ use super::methods::METHODS;
 use super::permission::URI;
 use super::{ApplicationCaller, Bakery, Caller, Macaroon, Nonce, Permission, Refusal, RootKeys, Standard};
 use crate::rpc;
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::{
     BakeMacaroonRequest, CheckMacPermRequest, CheckMacPermResponse, DeleteMacaroonIdRequest,
     ListMacaroonIDsResponse, ListPermissionsResponse, MacaroonPermission, MacaroonPermissionList,
 };

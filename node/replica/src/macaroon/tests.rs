@@ -6,7 +6,7 @@ use crate::macaroon::AdminToken;
 use crate::rpc::{OPERATE, RPCS};
 use axum::body::Body;
 use http::{Request, Response};
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::{
     BakeMacaroonRequest, CheckMacPermRequest, DeleteMacaroonIdRequest, MacaroonPermission,
 };
 use mux_raft::clock::Clock;

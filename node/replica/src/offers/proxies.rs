@@ -54,8 +54,8 @@ pub trait MessageProxies: Send + Sync {
 }
 
 fn leads_to(edge: &ChannelEdge, node: &str) -> bool {
-    let policy = if edge.node1_pub == node { edge.node2_policy } else { edge.node1_policy };
-    policy.is_some_and(|policy| !policy.disabled)
+    let policy = if edge.node1_pub == node { &edge.node2_policy } else { &edge.node1_policy };
+    policy.as_ref().is_some_and(|policy| !policy.disabled)
 }
 
 fn client(links: &Links, node: NodePubkey) -> Result<LndClient, MessagingError> {

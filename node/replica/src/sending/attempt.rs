@@ -12,8 +12,8 @@ use super::timers::{CALL_TIMEOUT, POLL_INTERVAL, RETRY_PAUSE, SENDER_FIRST, SURV
 use super::{Sender, blinded_hops};
 use crate::macaroon::expiry_caveat;
 use crate::payout_causes::Cause;
-use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::Payment;
+use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_raft::invariants::{self, precondition};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{

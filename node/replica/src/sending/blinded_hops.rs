@@ -6,7 +6,7 @@
 use super::timers::LOOKUP_TIMEOUT;
 use crate::payout_causes::Cause;
 use futures::future::join_all;
-use mux_proto::lndapi::lnrpc::BlindedPaymentPath;
+use mux_proto::lnrpc::BlindedPaymentPath;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndError, Refusal};
 use muxd_lightning::wrapper::are_separate;
@@ -51,7 +51,7 @@ fn blinded_keys(paths: &[BlindedPaymentPath]) -> Option<Vec<NodePubkey>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_proto::lndapi::lnrpc::{BlindedHop, BlindedPath};
+    use mux_proto::lnrpc::{BlindedHop, BlindedPath};
 
     const REAL: u8 = 1;
     const FORBIDDEN: u8 = 2;

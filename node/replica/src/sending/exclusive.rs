@@ -5,7 +5,7 @@ use super::reconcile::new_payment;
 use super::timers::PAGE_TIMEOUT;
 use super::{SendError, Sender, not_reconciled, records};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lnrpc::Payment;
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{AttemptTag, Outcome, OutgoingPayment, SendingCommand, Success};
 use mux_raft::types::NodePubkey;

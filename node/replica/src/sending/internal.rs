@@ -8,7 +8,7 @@ use super::{SendError, Sender, not_reconciled};
 use crate::link::{FenceView, FrontNodeView, is_replayable, is_whole};
 use crate::payout_causes::payee;
 use futures::future::join_all;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::State;
 use mux_raft::machine::internal::{DueStep, InternalCommand, InvoiceClaim};
 use mux_raft::machine::model::{Invoice, InvoiceKind};

@@ -6,8 +6,8 @@
 use super::nodes::NodeRecord;
 use super::records::tag_of;
 use super::{SendError, Sender};
-use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::Payment;
+use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::machine::{ArchiveUnreadable, State};

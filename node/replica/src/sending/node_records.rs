@@ -3,7 +3,7 @@
 use super::Sender;
 use super::nodes::PayingNodeError;
 use super::timers::PAGE_TIMEOUT;
-use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
+use mux_proto::lnrpc::{ListPaymentsRequest, Payment};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_front_node::NodeKind;
 use tokio::time::timeout;

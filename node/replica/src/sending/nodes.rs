@@ -5,7 +5,7 @@ use super::quotes::{Destination, Quotes};
 use crate::definition::{Definition, Effective};
 use crate::link::{FenceView, FrontNodeView, Links, ListedChannel};
 use crate::payout_causes::Cause;
-use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lnrpc::Payment;
 use mux_raft::consensus::{Consensus, StateCell};
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNodeMode;

@@ -5,7 +5,7 @@
 
 use super::slots::PARTS_DEFAULT;
 use crate::payout_causes::Cause;
-use mux_proto::lndapi::lnrpc::HtlcAttempt;
+use mux_proto::lnrpc::HtlcAttempt;
 use mux_raft::machine::sending::{Attempt, FailureReason};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;

@@ -6,7 +6,7 @@ use super::records::failure;
 use super::slots::{self, ChannelLoad, Demand, Grant, Turn};
 use super::timers::{CHECK_MIN, CHECK_PER_PAYMENT, TURN_WAIT};
 use crate::payout_causes::Cause;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{AttemptRequest, Failure, FailureReason, IN_FLIGHT_MAX, OutgoingPayment};
 use mux_raft::machine::{CHANNEL_SLOTS_MAX, State};
 use mux_raft::types::NodePubkey;

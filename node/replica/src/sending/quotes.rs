@@ -5,7 +5,7 @@
 use super::paths::BlindedPaths;
 use super::timers::{CALL_TIMEOUT, QUOTE_FRESH, QUOTE_USABLE};
 use futures::future::{JoinAll, join_all};
-use mux_proto::lndapi::routerrpc::{RouteFeeRequest, SendPaymentRequest};
+use mux_proto::routerrpc::{RouteFeeRequest, SendPaymentRequest};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_common::input::foreign_invoice::ForeignInvoice;

@@ -6,7 +6,7 @@ use super::nodes::PayingNodes;
 use super::timers::{CALL_TIMEOUT, CLOCK_LAG_MAX, PAGE_TIMEOUT, POLL_INTERVAL};
 use super::{SendError, Sender, records};
 use anyhow::{Context as _, bail};
-use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lnrpc::Payment;
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{
     AttemptTag, NewPayment, ORDER_BYTES_MAX, Outcome, PaymentOrder, SendingCommand,

@@ -6,10 +6,10 @@ use super::paths::{BlindedPaths, explain_failure};
 pub use crate::payout_causes::failure;
 use crate::payout_causes::{Cause, payee};
 use bytes::Bytes;
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::lnrpc::{Hop, HtlcAttempt, Payment, PaymentFailureReason as LndReason, Route};
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
+use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::{Hop, HtlcAttempt, Payment, PaymentFailureReason as LndReason, Route};
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::internal::INTERNAL_CHAN_ID;
 use mux_raft::machine::sending::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome, OutgoingPayment,
@@ -102,11 +102,22 @@ fn success(payment: Payment) -> Option<Success> {
     Some(Success { preimage, fee_msat, htlcs: stored_htlcs(payment.htlcs), is_foreign: false })
 }
 
+/// Removes the paying node's key and its channels' data from an HTLC that applications see.
+pub(super) fn hide_paying_node(htlc: &mut HtlcAttempt) {
+    if let Some(route) = &mut htlc.route {
+        (route.source_pub_key, route.custom_channel_data) = Default::default();
+    }
+    if let Some(failure) = &mut htlc.failure {
+        failure.channel_update = None;
+    }
+}
+
 /// Encodes the settled HTLCs without their preimage. If they are too large, keeps only the last hop of each route, and
 /// then only the first HTLCs.
 fn stored_htlcs(mut htlcs: Vec<HtlcAttempt>) -> Vec<u8> {
     htlcs.retain(|htlc| htlc.status() == HtlcStatus::Succeeded);
     htlcs.iter_mut().for_each(|htlc| htlc.preimage = Bytes::new());
+    htlcs.iter_mut().for_each(hide_paying_node);
     let mut stored = Payment { htlcs, ..Payment::default() };
     if stored.encoded_len() > HTLCS_BYTES_MAX {
         for route in stored.htlcs.iter_mut().filter_map(|htlc| htlc.route.as_mut()) {
@@ -289,6 +300,7 @@ mod tests {
                 hops: (1..=hops)
                     .map(|chan_id| Hop { chan_id, pub_key: "02".repeat(33), ..Hop::default() })
                     .collect(),
+                source_pub_key: "03".repeat(33),
                 ..Route::default()
             }),
             ..HtlcAttempt::default()
@@ -301,6 +313,7 @@ mod tests {
             assert_eq!((hops.len(), hops.last().unwrap().chan_id), (hops_kept, 9));
             assert_eq!(htlcs.len() == parts, are_all_kept);
             assert!(htlcs[0].preimage.is_empty());
+            assert_eq!(htlcs[0].route.as_ref().unwrap().source_pub_key, "");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! budget's payments form a queue in the order of their indexes, and each one gets what those ahead of it leave. That
 //! part of the queue only shrinks, so the replicas need no agreement beyond the Raft log.
 
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use std::collections::BTreeSet;
 
 /// LND's default for `max_parts`.

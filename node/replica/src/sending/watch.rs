@@ -5,8 +5,8 @@
 
 use super::timers::{DOUBT_AFTER, PAUSE_MIN, TICK};
 use super::{Obstacle, Sender};
-use mux_proto::lndapi::lnrpc::HtlcAttempt;
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
+use mux_proto::lnrpc::HtlcAttempt;
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_raft::machine::sending::{AttemptRequest, AttemptTag, SendingCommand};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::Msat;
@@ -91,7 +91,9 @@ impl TrackedAttempts {
 
     pub(super) fn htlcs_since(&self, tag: AttemptTag, version: u64) -> Option<(u64, Vec<HtlcAttempt>)> {
         let watch = self.tracked.get(&tag).filter(|watch| watch.version > version)?;
-        Some((watch.version, watch.htlcs.clone()))
+        let mut htlcs = watch.htlcs.clone();
+        htlcs.iter_mut().for_each(super::records::hide_paying_node);
+        Some((watch.version, htlcs))
     }
 
     pub(super) fn changed_since(&self, version: u64) -> Vec<PaymentHash> {

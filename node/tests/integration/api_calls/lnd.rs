@@ -1,15 +1,15 @@
 //! Tests the LND-compatible API as LND clients call it.
 
 use super::server::{AuthenticatedChannel, HEIGHT, NOW_MS, Server, ServerOptions, front_node, pays, soon};
-use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
-use mux_proto::lndapi::invoicesrpc::{
+use mux_proto::invoicesrpc::lookup_invoice_msg::InvoiceRef;
+use mux_proto::invoicesrpc::{
     AddHoldInvoiceRequest, CancelInvoiceMsg, LookupInvoiceMsg, SettleInvoiceMsg,
     SubscribeSingleInvoiceRequest,
 };
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState;
-use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
-use mux_proto::lndapi::lnrpc::state_client::StateClient;
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::invoice::InvoiceState;
+use mux_proto::lnrpc::lightning_client::LightningClient;
+use mux_proto::lnrpc::state_client::StateClient;
+use mux_proto::lnrpc::{
     AddInvoiceResponse, BakeMacaroonRequest, CheckMacPermRequest, DelCanceledInvoiceReq,
     DeleteMacaroonIdRequest, GetInfoRequest, GetStateRequest, Invoice, InvoiceSubscription,
     ListInvoiceRequest, ListMacaroonIDsRequest, MacaroonPermission, PayReqString, PaymentHash, WalletState,

@@ -3,10 +3,10 @@
 use super::lnd::{PREIMAGE, add, hold};
 use super::server::{NOW_MS, Server, ServerOptions, front_node, soon};
 use http_body_util::BodyExt as _;
-use mux_proto::lndapi::invoicesrpc::LookupInvoiceMsg;
-use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState;
-use mux_proto::lndapi::lnrpc::{Invoice, InvoiceHtlcState, InvoiceSubscription, ListInvoiceRequest};
+use mux_proto::invoicesrpc::LookupInvoiceMsg;
+use mux_proto::invoicesrpc::lookup_invoice_msg::InvoiceRef;
+use mux_proto::lnrpc::invoice::InvoiceState;
+use mux_proto::lnrpc::{Invoice, InvoiceHtlcState, InvoiceSubscription, ListInvoiceRequest};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::{FinalOutcome, NewInvoice};

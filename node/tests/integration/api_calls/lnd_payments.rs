@@ -3,8 +3,8 @@
 use super::rest::only_line;
 use super::server::Server;
 use base64::Engine as _;
-use mux_proto::lndapi::routerrpc::router_client::RouterClient;
-use mux_proto::lndapi::{lnrpc, routerrpc};
+use mux_proto::routerrpc::router_client::RouterClient;
+use mux_proto::{lnrpc, routerrpc};
 use mux_raft::local::SimulatedOutcome;
 use mux_raft::machine::Command;
 use mux_raft::machine::sending::{AttemptTag, Failure, FailureReason, NewPayment, SendingCommand};
@@ -16,9 +16,8 @@ use std::time::Duration;
 async fn sends_without_a_budget_return_a_failed_payment_over_rest() {
     let server = Server::start().await;
     let invoice = server.add(21_000).await;
-    let body =
-        json!({ "payment_request": invoice.payment_request, "timeout_seconds": 30, "route": { "hops": [] } });
-    let body = body.to_string();
+    let body = json!({ "payment_request": invoice.payment_request }).to_string();
+    let routed = json!({ "route": { "hops": [] } }).to_string();
     let track =
         format!("/v2/router/track/{}", base64::engine::general_purpose::URL_SAFE.encode(&invoice.hash));
     for (method, path, body) in [("POST", "/v2/router/send", body.as_str()), ("GET", &track, "")] {
@@ -28,13 +27,13 @@ async fn sends_without_a_budget_return_a_failed_payment_over_rest() {
         // LNbits treats a response without these fields as pending.
         assert!(payment["payment_preimage"].is_string() && payment["fee_msat"] == "0");
     }
-    for (path, field, expected) in [
-        ("/v2/router/route/send", "/status", "FAILED"),
-        ("/v1/channels/transactions", "/payment_error", "no budget"),
-        ("/v1/channels/transactions/route", "/payment_error", "given route"),
-        ("/v1/channels/transaction-stream", "/result/payment_error", "no budget"),
+    for (path, body, field, expected) in [
+        ("/v2/router/route/send", &routed, "/status", "FAILED"),
+        ("/v1/channels/transactions", &body, "/payment_error", "no budget"),
+        ("/v1/channels/transactions/route", &routed, "/payment_error", "given route"),
+        ("/v1/channels/transaction-stream", &body, "/result/payment_error", "no budget"),
     ] {
-        let response = only_line(&server, "POST", path, &body).await;
+        let response = only_line(&server, "POST", path, body).await;
         assert!(response.pointer(field).unwrap().as_str().unwrap().contains(expected), "{response}");
     }
     for time_pref in [json!(1), json!(0.5), json!("-0.5")] {

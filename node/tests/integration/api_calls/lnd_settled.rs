@@ -3,9 +3,9 @@
 use super::lnd::{PREIMAGE, add, hold, look_up, settle};
 use super::server::{NOW_MS, Server, ServerOptions, soon};
 use bytes::Bytes;
-use mux_proto::lndapi::invoicesrpc::{SettleInvoiceMsg, SubscribeSingleInvoiceRequest};
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState::{Accepted, Settled};
-use mux_proto::lndapi::lnrpc::{Invoice, InvoiceHtlcState, InvoiceSubscription, ListInvoiceRequest};
+use mux_proto::invoicesrpc::{SettleInvoiceMsg, SubscribeSingleInvoiceRequest};
+use mux_proto::lnrpc::invoice::InvoiceState::{Accepted, Settled};
+use mux_proto::lnrpc::{Invoice, InvoiceHtlcState, InvoiceSubscription, ListInvoiceRequest};
 use mux_proto::mux::v1 as mux;
 use mux_raft::machine::command::FinalOutcome;
 use std::time::Duration;

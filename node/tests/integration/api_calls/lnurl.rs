@@ -3,7 +3,7 @@
 use super::server::{Server, ServerOptions, pays, soon};
 use super::webhooks::{granted, receiver, webhooks};
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_proto::mux::v1::address_service_client::AddressServiceClient;
 use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
 use mux_proto::mux::v1::{

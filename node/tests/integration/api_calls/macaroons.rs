@@ -1,8 +1,8 @@
 //! Tests macaroon authentication over real connections.
 
 use super::server::{NOW_MS, REVOKED_KEY, Server};
-use mux_proto::lndapi::lnrpc::GetInfoRequest;
-use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
+use mux_proto::lnrpc::GetInfoRequest;
+use mux_proto::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::{ConfirmBackupRequest, GetStatusRequest};
 use muxd::macaroon::{Bakery, Macaroon, Standard, expiry_caveat};

@@ -2,9 +2,9 @@
 
 use super::server::{Server, ServerOptions, soon};
 use bytes::Bytes;
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState;
-use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
-use mux_proto::lndapi::lnrpc::{ChannelBalanceRequest, Invoice, InvoiceSubscription};
+use mux_proto::lnrpc::invoice::InvoiceState;
+use mux_proto::lnrpc::lightning_client::LightningClient;
+use mux_proto::lnrpc::{ChannelBalanceRequest, Invoice, InvoiceSubscription};
 use mux_proto::mux::v1 as mux;
 use mux_proto::mux::v1::application_service_client::ApplicationServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;

@@ -2,11 +2,11 @@
 
 use super::server::{Server, ServerOptions, soon};
 use http_body_util::BodyExt as _;
-use mux_proto::lndapi::invoicesrpc::SubscribeSingleInvoiceRequest;
-use mux_proto::lndapi::lnrpc::InvoiceSubscription;
-use mux_proto::lndapi::routerrpc::{TrackPaymentsRequest, router_client::RouterClient};
+use mux_proto::invoicesrpc::SubscribeSingleInvoiceRequest;
 use mux_proto::lnmux::{SubscribeInvoiceAcceptedRequest, WaitForInvoiceFinalStatusRequest};
+use mux_proto::lnrpc::InvoiceSubscription;
 use mux_proto::mux::v1::SubscribeEventsRequest;
+use mux_proto::routerrpc::{TrackPaymentsRequest, router_client::RouterClient};
 use mux_raft::local::SimulatedOutcome;
 use tonic::{Code, Response, Status, Streaming};
 use tower::ServiceExt as _;

@@ -4,9 +4,9 @@
 
 use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
-use mux_proto::lndapi::invoicesrpc::invoices_client::InvoicesClient;
-use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
+use mux_proto::invoicesrpc::invoices_client::InvoicesClient;
 use mux_proto::lnmux::service_client::ServiceClient;
+use mux_proto::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, GetInvoiceRequest, Invoice};

@@ -2,8 +2,8 @@
 
 use super::server::Server;
 use super::{bare, run, succeeded, text};
-use mux_proto::lndapi::lnrpc::lightning_server::{Lightning, LightningServer};
-use mux_proto::lndapi::lnrpc::*;
+use mux_proto::lnrpc::lightning_server::{Lightning, LightningServer};
+use mux_proto::lnrpc::*;
 use muxd::macaroon::{Bakery, Macaroon, calls};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,10 +15,6 @@ use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 type RpcResult<T> = Result<Response<T>, Status>;
-
-fn not_here<T>() -> RpcResult<T> {
-    Err(Status::unimplemented("only macaroons are served here"))
-}
 
 /// Root key ids, each with whether it is revoked.
 type RootKeys = Arc<Mutex<Vec<(u64, bool)>>>;
@@ -40,8 +36,6 @@ impl MacaroonService {
 
 #[tonic::async_trait]
 impl Lightning for MacaroonService {
-    type SubscribeInvoicesStream = tokio_stream::Empty<Result<Invoice, Status>>;
-
     async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> RpcResult<BakeMacaroonResponse> {
         let request = request.into_inner();
         let baked = calls::bake(&self.bakery, &request, &|id| self.is_revoked(id), &[1; 16])?;
@@ -62,51 +56,6 @@ impl Lightning for MacaroonService {
         let deleted = calls::delete_id(&request, self.logged(), &|id| self.is_revoked(id))?;
         self.log.lock().unwrap().push((request.root_key_id, true));
         Ok(Response::new(DeleteMacaroonIdResponse { deleted }))
-    }
-    async fn list_permissions(
-        &self,
-        _: Request<ListPermissionsRequest>,
-    ) -> RpcResult<ListPermissionsResponse> {
-        not_here()
-    }
-    async fn check_macaroon_permissions(
-        &self,
-        _: Request<CheckMacPermRequest>,
-    ) -> RpcResult<CheckMacPermResponse> {
-        not_here()
-    }
-    async fn get_info(&self, _: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
-        not_here()
-    }
-    async fn channel_balance(&self, _: Request<ChannelBalanceRequest>) -> RpcResult<ChannelBalanceResponse> {
-        not_here()
-    }
-    async fn wallet_balance(&self, _: Request<WalletBalanceRequest>) -> RpcResult<WalletBalanceResponse> {
-        not_here()
-    }
-    async fn add_invoice(&self, _: Request<Invoice>) -> RpcResult<AddInvoiceResponse> {
-        not_here()
-    }
-    async fn list_invoices(&self, _: Request<ListInvoiceRequest>) -> RpcResult<ListInvoiceResponse> {
-        not_here()
-    }
-    async fn lookup_invoice(&self, _: Request<PaymentHash>) -> RpcResult<Invoice> {
-        not_here()
-    }
-    async fn subscribe_invoices(
-        &self,
-        _: Request<InvoiceSubscription>,
-    ) -> RpcResult<Self::SubscribeInvoicesStream> {
-        not_here()
-    }
-    async fn delete_canceled_invoice(
-        &self,
-        _: Request<DelCanceledInvoiceReq>,
-    ) -> RpcResult<DelCanceledInvoiceResp> {
-        not_here()
-    }
-    async fn decode_pay_req(&self, _: Request<PayReqString>) -> RpcResult<PayReq> {
-        not_here()
     }
 }
 

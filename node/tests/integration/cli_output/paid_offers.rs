@@ -5,7 +5,7 @@ use super::{muxcli, succeeded, text};
 use crate::api_calls::webhooks::{receiver, webhooks};
 use bytes::Bytes;
 use lightning_invoice::Bolt11Invoice;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddWebhookRequest, ListInvoicesRequest, RedeliverEventRequest};
 use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::command::FinalOutcome;

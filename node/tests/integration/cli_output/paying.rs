@@ -7,8 +7,8 @@ use super::{assert_golden, assert_stderr, bare, connecting, run, succeeded, text
 use crate::foreign_invoice::foreign_invoice;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
-use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::Payment;
+use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::mux::v1::*;
 use mux_raft::types::Preimage;
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use super::shop::MerchantWorkload;
 use crate::check::disaster::Subscription;
 use crate::cluster::CallError;
-use mux_proto::lndapi::lnrpc::{InvoiceSubscription, invoice::InvoiceState};
+use mux_proto::lnrpc::{InvoiceSubscription, invoice::InvoiceState};
 use mux_proto::mux::v1::EventKind;
 use mux_raft::types::PaymentHash;
 use std::time::Duration;

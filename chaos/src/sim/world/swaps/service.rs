@@ -4,9 +4,9 @@ use super::{Swap, wait_for};
 use crate::cluster::ReplicaClient;
 use crate::payer::invoice::PayableInvoice;
 use crate::sim::world::environment::Driver;
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
-use mux_proto::lndapi::{invoicesrpc, lnrpc};
+use mux_proto::lnrpc::invoice::InvoiceState as LndState;
 use mux_proto::mux::v1::{InvoiceState, Settings};
+use mux_proto::{invoicesrpc, lnrpc};
 use mux_raft::types::{BlockHeight, Preimage};
 use tonic::Code;
 

@@ -6,7 +6,7 @@ use super::{
     htlc::HtlcKey,
     output::StreamError,
 };
-use mux_proto::lndsim::{
+use mux_proto::{
     lnrpc::failure::FailureCode,
     routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction},
 };

@@ -1,4 +1,4 @@
-use mux_proto::lndsim::{chainrpc::BlockEpoch, v1 as ctl};
+use mux_proto::{chainrpc::BlockEpoch, lndsim::v1 as ctl};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 

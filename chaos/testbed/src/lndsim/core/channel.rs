@@ -1,4 +1,4 @@
-use mux_proto::lndsim::{lnrpc, v1 as ctl};
+use mux_proto::{lndsim::v1 as ctl, lnrpc};
 use serde::{Deserialize, Serialize};
 
 /// LND's default for `max_accepted_htlcs` (BOLT 2 upper limit).

@@ -18,7 +18,7 @@ use super::{
     package::PackageRef,
     record::Record,
 };
-use mux_proto::lndsim::lnrpc::ChannelPoint;
+use mux_proto::lnrpc::ChannelPoint;
 use mux_raft::types::{PaymentHash, Preimage};
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use super::{
     channel::{Channel, ChannelStatus},
     htlc::{FinalResolution, Htlc, HtlcKey, HtlcStage},
 };
-use mux_proto::lndsim::routerrpc::ForwardHtlcInterceptRequest;
+use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use muxd_cln::Scid;
 use serde_json::{Value, json};
 

@@ -7,9 +7,11 @@ use super::{
     input::Command,
     output::{Output, StreamError},
 };
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1::{
+        self as ctl, cut_streams_request::Mode, force_close_request, set_downstream_request::Behaviour,
+    },
     lnrpc::{PendingUpdate, channel_event_update as event},
-    v1::{self as ctl, cut_streams_request::Mode, force_close_request, set_downstream_request::Behaviour},
 };
 use rand::Rng as _;
 use sha2::{Digest as _, Sha256};
@@ -97,7 +99,11 @@ impl Core {
         self.db.channels.insert(chan_id, channel);
         self.dirty.channels.insert(chan_id);
         if let Some(channel) = self.lnrpc_channel(chan_id) {
-            let funding = PendingUpdate { txid: txid.into_iter().rev().collect(), output_index: 0 };
+            let funding = PendingUpdate {
+                txid: txid.into_iter().rev().collect(),
+                output_index: 0,
+                ..Default::default()
+            };
             if request.lifetime_s == 0 {
                 self.channel_event(
                     event::UpdateType::PendingOpenChannel,

@@ -1,7 +1,7 @@
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1::{HtlcFailure, htlc_failure::Speaker},
     lnrpc::failure::FailureCode,
     routerrpc::{FailureDetail, HtlcInfo, LinkFailEvent},
-    v1::{HtlcFailure, htlc_failure::Speaker},
 };
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,7 @@ use super::{
     memory::ResolutionPacket,
     package::PackageRef,
 };
-use mux_proto::lndsim::routerrpc::{self, htlc_event};
+use mux_proto::routerrpc::{self, htlc_event};
 use mux_raft::types::Preimage;
 
 impl Core {

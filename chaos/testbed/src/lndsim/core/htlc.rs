@@ -1,5 +1,5 @@
 use super::{failure::Failure, package::PackageRef, version::VersionRules};
-use mux_proto::lndsim::{routerrpc, v1 as ctl};
+use mux_proto::{lndsim::v1 as ctl, routerrpc};
 use mux_raft::types::{PaymentHash, Preimage};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};

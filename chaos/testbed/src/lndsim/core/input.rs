@@ -1,5 +1,5 @@
 use super::HtlcKey;
-use mux_proto::lndsim::{lnrpc, routerrpc, v1 as ctl};
+use mux_proto::{lndsim::v1 as ctl, lnrpc, routerrpc};
 use mux_raft::types::{PaymentHash, Preimage};
 
 /// A unique ID of an interceptor stream, assigned by the server.

@@ -86,13 +86,13 @@ impl Core {
 
     /// Returns the node's best block, as announced to a new subscriber.
     #[must_use]
-    pub fn tip_epoch(&self) -> mux_proto::lndsim::chainrpc::BlockEpoch {
+    pub fn tip_epoch(&self) -> mux_proto::chainrpc::BlockEpoch {
         self.db.chain.epoch(self.db.chain.height())
     }
 
     /// Returns the blocks above `height`, oldest first.
     #[must_use]
-    pub fn epochs_above(&self, height: u32) -> Vec<mux_proto::lndsim::chainrpc::BlockEpoch> {
+    pub fn epochs_above(&self, height: u32) -> Vec<mux_proto::chainrpc::BlockEpoch> {
         let above = height.saturating_add(1)..=self.db.chain.height();
         above.map(|height| self.db.chain.epoch(height)).collect()
     }

@@ -13,7 +13,7 @@ use super::{
     output::{Output, StreamError},
     record::Record,
 };
-use mux_proto::lndsim::{
+use mux_proto::{
     lnrpc::{ChannelEventUpdate, channel_event_update as event},
     routerrpc::{self, htlc_event},
 };

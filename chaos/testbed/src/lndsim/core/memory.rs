@@ -5,7 +5,7 @@ use super::{
     package::{PackageRef, PendingCommitment},
     paying::PaymentSession,
 };
-use mux_proto::lndsim::{routerrpc, v1::Power};
+use mux_proto::{lndsim::v1::Power, routerrpc};
 use mux_raft::types::PaymentHash;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

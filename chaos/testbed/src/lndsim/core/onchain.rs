@@ -12,7 +12,7 @@ use super::{
     htlc::{Htlc, HtlcKey, HtlcOutput, HtlcStage, OnChainHtlc, Resolution},
     memory::EventLoopInput,
 };
-use mux_proto::lndsim::lnrpc::{self, channel_event_update as event};
+use mux_proto::lnrpc::{self, channel_event_update as event};
 use sha2::{Digest as _, Sha256};
 
 impl Core {

@@ -1,5 +1,5 @@
 use super::{htlc::HtlcKey, input::StreamId, record::Record};
-use mux_proto::lndsim::{chainrpc::BlockEpoch, lnrpc, routerrpc, v1 as ctl};
+use mux_proto::{chainrpc::BlockEpoch, lndsim::v1 as ctl, lnrpc, routerrpc};
 use mux_raft::types::PaymentHash;
 
 /// An effect for the server to perform, in order. Records must be persisted before any other effect of the same step

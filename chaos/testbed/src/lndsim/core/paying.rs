@@ -11,10 +11,10 @@ use super::{
     payment_request::msat_of,
 };
 use crate::lndsim::payee::{PayeeBehavior, RouteResult};
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1::{self as ctl, Power},
     lnrpc::{PaymentFailureReason as Reason, payment::PaymentStatus},
     routerrpc::{RouteFeeRequest, SendPaymentRequest},
-    v1::{self as ctl, Power},
 };
 use mux_raft::types::{PaymentHash, Preimage};
 use sha2::{Digest as _, Sha256};

@@ -1,7 +1,7 @@
 //! The record of an outgoing payment (payments/db).
 
 use crate::lndsim::payee::{PayeeBehavior, RouteResult, first_part_msat};
-use mux_proto::lndsim::lnrpc::{PaymentFailureReason, payment::PaymentStatus};
+use mux_proto::lnrpc::{PaymentFailureReason, payment::PaymentStatus};
 use mux_raft::types::{PaymentHash, Preimage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

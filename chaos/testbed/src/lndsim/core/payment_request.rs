@@ -4,7 +4,7 @@ use super::{Core, Rejected, payment::PaymentTerms};
 use crate::lndsim::payee::{self, RouteResult};
 use bitcoin::hashes::Hash as _;
 use lightning_invoice::{Bolt11Invoice, Currency};
-use mux_proto::lndsim::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::types::PaymentHash;
 use std::time::Duration;
 

@@ -8,10 +8,10 @@ use super::{
     settings::PayingSettings,
 };
 use crate::lndsim::payee::{self, PayeeBehavior};
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1 as ctl,
     lnrpc::{self, htlc_attempt::HtlcStatus, payment::PaymentStatus},
     routerrpc::{RouteFeeRequest, RouteFeeResponse},
-    v1 as ctl,
 };
 use mux_raft::types::PaymentHash;
 
@@ -177,6 +177,7 @@ impl Core {
             expiry: htlc.expiry.saturating_sub(PEER_CLTV),
             pub_key,
             tlv_payload: true,
+            ..Default::default()
         };
         let peer = self.db.channels.get(&htlc.chan_id).map(|channel| channel.remote_pubkey.clone());
         let total_msat = signed(htlc.total_msat());
@@ -191,6 +192,7 @@ impl Core {
                 hop(htlc.chan_id, peer.unwrap_or_default(), fee_msat),
                 hop(LAST_CHANNEL, terms.payee.clone(), 0),
             ],
+            ..Default::default()
         };
         let (status, preimage) = match htlc.resolved {
             None => (HtlcStatus::InFlight, Vec::new()),
@@ -204,6 +206,7 @@ impl Core {
             attempt_time_ns: nanoseconds(htlc.sent_ms),
             resolve_time_ns: htlc.resolved.map_or(0, |(at_ms, _)| nanoseconds(at_ms)),
             preimage: preimage.into(),
+            ..Default::default()
         }
     }
 }

@@ -5,9 +5,9 @@ use super::{
     memory::{TimerEvent, VolatileState},
     output::{Output, StreamError},
 };
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1::{self as ctl, Power},
     lnrpc::WalletState,
-    v1::{self as ctl, Power},
 };
 
 impl Core {

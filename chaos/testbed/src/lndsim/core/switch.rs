@@ -15,7 +15,7 @@ use super::{
     output::{Output, StreamError},
     package::PackageRef,
 };
-use mux_proto::lndsim::{routerrpc::ForwardHtlcInterceptResponse, v1::Power};
+use mux_proto::{lndsim::v1::Power, routerrpc::ForwardHtlcInterceptResponse};
 use rand::seq::SliceRandom as _;
 
 /// Maximum number of recorded periods during which no interceptor was connected.

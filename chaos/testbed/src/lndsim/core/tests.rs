@@ -14,13 +14,13 @@ use super::{
     Code, Command, Core, Failure, HtlcKey, Input, Output, Record, Rejected, Reply, Resolution, Settings,
     StreamError, StreamId,
 };
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1::{self as ctl, Power},
     lnrpc,
     routerrpc::{
         CircuitKey, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, ResolveHoldForwardAction,
         htlc_event::Event,
     },
-    v1::{self as ctl, Power},
 };
 use sha2::{Digest as _, Sha256};
 

@@ -5,7 +5,7 @@ use super::{
     channel::{Channel, ChannelStatus, CloseType, Commitment},
     htlc::{Htlc, HtlcKey, HtlcStage},
 };
-use mux_proto::lndsim::lnrpc;
+use mux_proto::lnrpc;
 
 /// Why `LookupHtlcResolution` fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +21,7 @@ pub enum ResolutionLookupError {
 impl Core {
     /// Returns the response to `GetInfo`.
     #[must_use]
+    #[allow(deprecated, reason = "LND still sets these fields")]
     pub fn get_info(&self) -> lnrpc::GetInfoResponse {
         let (settings, chain) = (&self.db.settings, &self.db.chain);
         let synced = chain.is_synced(self.now_ms);
@@ -119,6 +120,7 @@ impl Core {
 
     /// Returns the response to `GetChanInfo`, or `None` if the channel is not in the graph.
     #[must_use]
+    #[allow(deprecated, reason = "LND still sets `last_update`")]
     pub fn get_chan_info(&self, request: &lnrpc::ChanInfoRequest) -> Option<lnrpc::ChannelEdge> {
         let wanted = |channel: &&Channel| {
             if request.chan_id == 0 {
@@ -140,6 +142,7 @@ impl Core {
                 last_update: u32::try_from(self.now_ms / 1000).unwrap_or(u32::MAX),
                 inbound_fee_base_msat: if is_own { channel.inbound_base_msat } else { 0 },
                 inbound_fee_rate_milli_msat: if is_own { channel.inbound_rate_ppm } else { 0 },
+                ..Default::default()
             })
         };
         let mut keys = [self.db.settings.identity_pubkey.clone(), channel.remote_pubkey.clone()];
@@ -155,6 +158,7 @@ impl Core {
             node2_policy: policy(&node2_pub),
             node1_pub,
             node2_pub,
+            ..Default::default()
         })
     }
 
@@ -191,6 +195,7 @@ impl Core {
                 capacity: sat(channel.capacity_sat),
                 local_balance: sat(channel.local_msat / 1000),
                 remote_balance: sat(channel.remote_msat / 1000),
+                ..Default::default()
             });
             let limbo_balance = sat(channel.local_msat / 1000);
             match channel.status {
@@ -204,6 +209,7 @@ impl Core {
                         closing_txid: display_hash(self.closing_txid(channel.chan_id)),
                         blocks_til_close_confirmed: wanted.saturating_sub(had),
                         close_height: spent,
+                        ..Default::default()
                     });
                 }
                 ChannelStatus::ForceClosed(_, at) => {
@@ -216,6 +222,7 @@ impl Core {
                         maturity_height,
                         blocks_til_maturity: i32::try_from(left).unwrap_or(0),
                         recovered_balance: 0,
+                        ..Default::default()
                     });
                 }
                 ChannelStatus::Open | ChannelStatus::Closing(_) | ChannelStatus::Resolved(..) => {}

@@ -1,5 +1,5 @@
 use super::{super::core::BlockingQuery, NodeService, RpcResult, guard};
-use mux_proto::lndsim::chainrpc::{
+use mux_proto::chainrpc::{
     GetBlockHashRequest, GetBlockHashResponse, GetBlockRequest, GetBlockResponse, chain_kit_server::ChainKit,
 };
 use tonic::{Request, Response, Status};

@@ -1,7 +1,7 @@
 use futures::{StreamExt as _, stream};
-use mux_proto::lndsim::{
+use mux_proto::{
     chainrpc::{BlockEpoch, chain_notifier_server::ChainNotifier},
-    v1::Power,
+    lndsim::v1::Power,
 };
 use tokio_stream::wrappers::BroadcastStream;
 use tonic::{Request, Status};
@@ -15,12 +15,10 @@ use super::{
 /// Implements the `chainrpc.ChainNotifier` gRPC service.
 #[tonic::async_trait]
 impl ChainNotifier for NodeService {
-    type RegisterBlockEpochNtfnStream = ResponseStream<BlockEpoch>;
-
     async fn register_block_epoch_ntfn(
         &self,
         request: Request<BlockEpoch>,
-    ) -> RpcResult<Self::RegisterBlockEpochNtfnStream> {
+    ) -> RpcResult<ResponseStream<BlockEpoch>> {
         guard::check(&self.node, &request, "/chainrpc.ChainNotifier/RegisterBlockEpochNtfn")?;
         if self.node.read(|core| core.power()) != Power::ServerActive {
             let text = "chain notifier RPC is still in the process of starting";

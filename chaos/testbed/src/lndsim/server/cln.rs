@@ -7,8 +7,9 @@ use super::{
     node::{NodeRuntime, StreamMessage},
 };
 use futures::{StreamExt as _, stream::unfold};
-use mux_proto::lndsim::{
+use mux_proto::{
     chainrpc::BlockEpoch,
+    lndsim::v1::Power,
     lnrpc::{
         ChannelEventUpdate,
         channel_event_update::{Channel as Changed, UpdateType},
@@ -17,7 +18,6 @@ use mux_proto::lndsim::{
     routerrpc::{
         CircuitKey, ForwardHtlcInterceptResponse, HtlcEvent, ResolveHoldForwardAction, htlc_event::Event,
     },
-    v1::Power,
 };
 use muxd_cln::frames::{FrameReader, Socket, frame, write_frames};
 use muxd_cln::plugin::{self, Sockets};

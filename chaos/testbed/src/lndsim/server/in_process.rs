@@ -1,11 +1,11 @@
 use std::{path::Path, sync::Arc};
 
-use mux_proto::lndapi::verrpc::versioner_server::VersionerServer;
-use mux_proto::lndsim::{
+use mux_proto::verrpc::versioner_server::VersionerServer;
+use mux_proto::{
     chainrpc::{chain_kit_server::ChainKitServer, chain_notifier_server::ChainNotifierServer},
+    lndsim::v1::{self as ctl, Power, control_server::ControlServer},
     lnrpc::{lightning_server::LightningServer, state_server::StateServer},
     routerrpc::router_server::RouterServer,
-    v1::{self as ctl, Power, control_server::ControlServer},
 };
 use muxd_cln::backend::ClnNet;
 use tokio::time::Instant;
@@ -189,7 +189,7 @@ impl InProcessNode {
     /// Starts a payment as another client would, unless the node has a record of its hash. Returns whether it did.
     #[must_use]
     pub fn pay_as_other_client(&self, invoice: &crate::lndsim::payee::ForeignInvoice) -> bool {
-        let request = mux_proto::lndsim::routerrpc::SendPaymentRequest {
+        let request = mux_proto::routerrpc::SendPaymentRequest {
             payment_request: invoice.encode(),
             fee_limit_sat: 5,
             timeout_seconds: 10,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mux_proto::lndsim::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
+use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};

@@ -1,14 +1,15 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use mux_proto::lndsim::lnrpc::{
+use mux_proto::lnrpc::{
     AddInvoiceResponse, ChanInfoRequest, ChannelCloseUpdate, ChannelEdge, ChannelEventSubscription,
     ChannelEventUpdate, CheckMacPermRequest, CheckMacPermResponse, CloseChannelRequest, CloseStatusUpdate,
     ClosedChannelsRequest, ClosedChannelsResponse, GetInfoRequest, GetInfoResponse, Invoice, LightningNode,
     ListChannelsRequest, ListChannelsResponse, ListMacaroonIDsRequest, ListMacaroonIDsResponse,
-    ListPaymentsRequest, ListPaymentsResponse, LookupHtlcResolutionRequest, LookupHtlcResolutionResponse,
-    NodeInfo, NodeInfoRequest, PendingChannelsRequest, PendingChannelsResponse, PendingUpdate,
-    close_status_update::Update, lightning_server::Lightning,
+    ListPaymentsRequest, ListPaymentsResponse, ListPeersRequest, ListPeersResponse,
+    LookupHtlcResolutionRequest, LookupHtlcResolutionResponse, NodeInfo, NodeInfoRequest,
+    PendingChannelsRequest, PendingChannelsResponse, PendingUpdate, close_status_update::Update,
+    lightning_server::Lightning,
 };
 use mux_raft::types::Preimage;
 use tokio::sync::mpsc;
@@ -28,9 +29,6 @@ const CLOSE_CAPACITY: usize = 2;
 /// Implements the `lnrpc.Lightning` gRPC service.
 #[tonic::async_trait]
 impl Lightning for NodeService {
-    type SubscribeChannelEventsStream = ResponseStream<ChannelEventUpdate>;
-    type CloseChannelStream = ResponseStream<CloseStatusUpdate>;
-
     async fn get_info(&self, request: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetInfo")?;
         self.node.until_unblocked(BlockingQuery::BestBlock).await;
@@ -48,6 +46,11 @@ impl Lightning for NodeService {
         Ok(Response::new(listed))
     }
 
+    async fn list_peers(&self, request: Request<ListPeersRequest>) -> RpcResult<ListPeersResponse> {
+        guard::check(&self.node, &request, "/lnrpc.Lightning/ListPeers")?;
+        Ok(Response::new(super::peers::list(&self.node)))
+    }
+
     async fn get_chan_info(&self, request: Request<ChanInfoRequest>) -> RpcResult<ChannelEdge> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetChanInfo")?;
         self.node.until_unblocked(BlockingQuery::Graph).await;
@@ -63,13 +66,16 @@ impl Lightning for NodeService {
         let pub_key = request.into_inner().pub_key;
         let alias = self.node.aliases.lock().get(&pub_key).cloned();
         let alias = alias.ok_or_else(|| Status::not_found("unable to find node"))?;
-        Ok(Response::new(NodeInfo { node: Some(LightningNode { pub_key, alias }) }))
+        Ok(Response::new(NodeInfo {
+            node: Some(LightningNode { pub_key, alias, ..Default::default() }),
+            ..Default::default()
+        }))
     }
 
     async fn subscribe_channel_events(
         &self,
         request: Request<ChannelEventSubscription>,
-    ) -> RpcResult<Self::SubscribeChannelEventsStream> {
+    ) -> RpcResult<ResponseStream<ChannelEventUpdate>> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/SubscribeChannelEvents")?;
         self.node.started().await;
         let events = BroadcastStream::new(self.node.channel_events.subscribe());
@@ -152,13 +158,13 @@ impl Lightning for NodeService {
         let invalid = |_| Status::unknown(format!("invalid preimage length of {}, want 32", bytes.len()));
         let hash = Preimage(bytes.try_into().map_err(invalid)?).payment_hash();
         self.node.apply(Input::AddInvoice(hash)).map_err(|rejected| Status::unknown(rejected.to_string()))?;
-        Ok(Response::new(AddInvoiceResponse { r_hash: hash.0.to_vec().into() }))
+        Ok(Response::new(AddInvoiceResponse { r_hash: hash.0.to_vec().into(), ..Default::default() }))
     }
 
     async fn close_channel(
         &self,
         request: Request<CloseChannelRequest>,
-    ) -> RpcResult<Self::CloseChannelStream> {
+    ) -> RpcResult<ResponseStream<CloseStatusUpdate>> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CloseChannel")?;
         self.node.until_unblocked(BlockingQuery::BestBlock).await;
         let reply = self.node.apply(Input::CloseChannel(request.into_inner()));
@@ -181,7 +187,7 @@ async fn follow_close(
     txid: [u8; 32],
     sender: mpsc::Sender<Result<CloseStatusUpdate, Status>>,
 ) {
-    let pending = PendingUpdate { txid: txid.to_vec().into(), output_index: 0 };
+    let pending = PendingUpdate { txid: txid.to_vec().into(), output_index: 0, ..Default::default() };
     let closed = ChannelCloseUpdate { closing_txid: txid.to_vec().into(), success: true };
     let mut changed = node.changed.subscribe();
     let message = |update| Ok(CloseStatusUpdate { update: Some(update) });

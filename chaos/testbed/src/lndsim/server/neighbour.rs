@@ -2,9 +2,9 @@
 
 use super::{super::core::Input, node::NodeRuntime};
 use crate::payer::{FrontPeer, LndPeer, Payer, PaymentPlan, RetryPolicy, invoice::PayableInvoice};
-use mux_proto::lndsim::{
+use mux_proto::{
+    lndsim::v1::{GetLedgerRequest, outcome},
     lnrpc::{Payment, payment::PaymentStatus},
-    v1::{GetLedgerRequest, outcome},
 };
 use mux_raft::types::{PaymentHash, Preimage};
 use std::sync::{Arc, atomic::Ordering};

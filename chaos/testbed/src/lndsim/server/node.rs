@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use mux_proto::lndsim::{
+use mux_proto::{
     chainrpc::BlockEpoch,
+    lndsim::v1::{GetPayoutsResponse, Power},
     lnrpc::{ChannelEventUpdate, Payment, WalletState},
     routerrpc::{ForwardHtlcInterceptRequest, HtlcEvent},
-    v1::{GetPayoutsResponse, Power},
 };
 use muxd_messenger::peer::Peer;
 use parking_lot::Mutex;

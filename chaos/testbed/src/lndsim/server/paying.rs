@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use mux_proto::lndsim::{
+use mux_proto::{
     lnrpc::{Payment, payment::PaymentStatus},
     routerrpc::{RouteFeeRequest, SendPaymentRequest, TrackPaymentRequest},
 };

@@ -2,17 +2,14 @@
 //!
 //! Only a node on real ports has such peers. It has no rate limits, and never connects to another node.
 
-use super::{guard, listener::ACCEPT_PAUSE, node::NodeRuntime};
-use mux_proto::lndapi::lnrpc::{self, Feature, ListPeersRequest, ListPeersResponse};
+use super::{listener::ACCEPT_PAUSE, node::NodeRuntime};
+use mux_proto::lnrpc::{self, Feature, ListPeersResponse};
 use muxd_messenger::peer::Peer;
 use muxd_offers::message::{OnionMessage, relay};
 use secp256k1::{PublicKey, SecretKey};
 use std::sync::Arc;
 use tokio::{net::TcpListener, sync::mpsc};
-use tonic::{Request, Response, server::Grpc, service::Routes};
-use tonic_prost::ProstCodec;
 
-const LIST_PEERS: &str = "/lnrpc.Lightning/ListPeers";
 const ONION_MESSAGES_OPTIONAL: u32 = 39;
 
 /// Further messages are dropped while this many wait to be relayed.
@@ -54,20 +51,7 @@ fn next_hop(key: &SecretKey, from: PublicKey, message: &OnionMessage) -> Option<
     relay(key, message).ok().filter(|(to, _)| *to != from)
 }
 
-/// Adds `ListPeers` as a route of its own, because another method would break the released `Lightning` trait.
-#[allow(clippy::result_large_err)] // tonic's own error type
-pub(super) fn with_list_peers(routes: Routes, node: Arc<NodeRuntime>) -> Routes {
-    let service = tower::service_fn(move |request: Request<ListPeersRequest>| {
-        std::future::ready(guard::check(&node, &request, LIST_PEERS).map(|()| Response::new(list(&node))))
-    });
-    let handler = move |request: axum::extract::Request| async move {
-        let codec = ProstCodec::<ListPeersResponse, ListPeersRequest>::default();
-        Grpc::new(codec).unary(service, request).await
-    };
-    routes.into_axum_router().route(LIST_PEERS, axum::routing::post(handler)).into()
-}
-
-fn list(node: &NodeRuntime) -> ListPeersResponse {
+pub(super) fn list(node: &NodeRuntime) -> ListPeersResponse {
     let Some(peers) = node.peers.lock().upgrade() else { return ListPeersResponse::default() };
     let describe = |key: PublicKey| {
         let feature = peers.takes_messages(key).then(|| (ONION_MESSAGES_OPTIONAL, Feature::default()));

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use mux_proto::lndsim::lnrpc::Payment;
-use mux_proto::lndsim::routerrpc::{
+use mux_proto::lnrpc::Payment;
+use mux_proto::routerrpc::{
     ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, HtlcEvent, RouteFeeRequest, RouteFeeResponse,
     SendPaymentRequest, SubscribeHtlcEventsRequest, SubscribedEvent, TrackPaymentRequest, htlc_event,
     router_server::Router,
@@ -27,22 +27,17 @@ const BODY_CAPACITY: usize = 1;
 /// Implements the `routerrpc.Router` gRPC service.
 #[tonic::async_trait]
 impl Router for NodeService {
-    type HtlcInterceptorStream = ResponseStream<ForwardHtlcInterceptRequest>;
-    type SubscribeHtlcEventsStream = ResponseStream<HtlcEvent>;
-    type SendPaymentV2Stream = ResponseStream<Payment>;
-    type TrackPaymentV2Stream = ResponseStream<Payment>;
-
     async fn send_payment_v2(
         &self,
         request: Request<SendPaymentRequest>,
-    ) -> RpcResult<Self::SendPaymentV2Stream> {
+    ) -> RpcResult<ResponseStream<Payment>> {
         paying::send(&self.node, request).await
     }
 
     async fn track_payment_v2(
         &self,
         request: Request<TrackPaymentRequest>,
-    ) -> RpcResult<Self::TrackPaymentV2Stream> {
+    ) -> RpcResult<ResponseStream<Payment>> {
         paying::track(&self.node, request).await
     }
 
@@ -60,7 +55,7 @@ impl Router for NodeService {
     async fn htlc_interceptor(
         &self,
         request: Request<Streaming<ForwardHtlcInterceptResponse>>,
-    ) -> RpcResult<Self::HtlcInterceptorStream> {
+    ) -> RpcResult<ResponseStream<ForwardHtlcInterceptRequest>> {
         guard::check(&self.node, &request, "/routerrpc.Router/HtlcInterceptor")?;
         let conn = request.extensions().get::<ConnId>().copied();
         let port = self.node.open_stream(conn).map_err(|refused| Status::unknown(refused.to_string()))?;
@@ -72,7 +67,7 @@ impl Router for NodeService {
     async fn subscribe_htlc_events(
         &self,
         request: Request<SubscribeHtlcEventsRequest>,
-    ) -> RpcResult<Self::SubscribeHtlcEventsStream> {
+    ) -> RpcResult<ResponseStream<HtlcEvent>> {
         guard::check(&self.node, &request, "/routerrpc.Router/SubscribeHtlcEvents")?;
         self.node.started().await;
         let events = BroadcastStream::new(self.node.htlc_events.subscribe());

@@ -173,7 +173,7 @@ fn spawn(
         .initial_stream_window_size(config.stream_window_bytes)
         .http2_keepalive_interval(Some(config.ping_interval))
         .http2_keepalive_timeout(Some(config.ping_timeout))
-        .add_routes(peers::with_list_peers(hosted.services(), Arc::clone(&hosted.node)))
+        .add_routes(hosted.services())
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop());
     let controls = tonic::transport::Server::builder()
         .add_routes(hosted.control_routes())

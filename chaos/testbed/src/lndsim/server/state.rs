@@ -1,5 +1,5 @@
 use futures::StreamExt as _;
-use mux_proto::lndsim::lnrpc::{
+use mux_proto::lnrpc::{
     GetStateRequest, GetStateResponse, SubscribeStateRequest, SubscribeStateResponse, state_server::State,
 };
 use tokio_stream::wrappers::WatchStream;
@@ -13,8 +13,6 @@ use super::{
 /// `lnrpc.State`, which needs no macaroon and is available in every startup state.
 #[tonic::async_trait]
 impl State for NodeService {
-    type SubscribeStateStream = ResponseStream<SubscribeStateResponse>;
-
     async fn get_state(&self, _request: Request<GetStateRequest>) -> RpcResult<GetStateResponse> {
         let state = *self.node.wallet.borrow();
         Ok(Response::new(GetStateResponse { state: state.into() }))
@@ -23,7 +21,7 @@ impl State for NodeService {
     async fn subscribe_state(
         &self,
         _request: Request<SubscribeStateRequest>,
-    ) -> RpcResult<Self::SubscribeStateStream> {
+    ) -> RpcResult<ResponseStream<SubscribeStateResponse>> {
         let states = WatchStream::new(self.node.wallet.subscribe());
         lazy(Box::pin(states.map(|state| Ok(SubscribeStateResponse { state: state.into() })))).await
     }

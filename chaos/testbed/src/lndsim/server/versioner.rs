@@ -1,5 +1,5 @@
 use super::{NodeService, RpcResult, guard};
-use mux_proto::lndapi::verrpc::{Version, VersionRequest, versioner_server::Versioner};
+use mux_proto::verrpc::{Version, VersionRequest, versioner_server::Versioner};
 use tonic::{Request, Response};
 
 /// `verrpc.Versioner`, which lnmux calls when it connects. Only the version's text is set.

@@ -21,7 +21,7 @@ use tonic::{Request, Status, Streaming};
 static DESCRIPTORS: LazyLock<MessageDescriptors> = LazyLock::new(|| {
     let mut files = FileDescriptorSet::decode(mux_proto::DESCRIPTORS).unwrap();
     files.file.retain(|file| file.package() == "lnmux");
-    files.merge(mux_proto::lndapi::DESCRIPTORS).unwrap();
+    files.merge(mux_proto::LND_DESCRIPTORS).unwrap();
     MessageDescriptors::new(&files.encode_to_vec()).unwrap()
 });
 

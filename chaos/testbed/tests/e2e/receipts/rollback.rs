@@ -105,7 +105,7 @@ async fn one_old_volume_of_three_and_a_front_node_that_is_down_cause_no_suspensi
 /// The stage `long-tests` runs these.
 mod slow {
     use super::*;
-    use mux_proto::lndapi::lnrpc;
+    use mux_proto::lnrpc;
     use mux_proto::mux::proxy::v1::{SealedRecord, UpdateJournalRequest};
     use mux_raft::machine::level;
     use muxd_front_node::{EndpointConfig, LocalLnd, TlsNet};

@@ -1,7 +1,7 @@
 //! Applications and earlier credentials during an upgrade from 0.7.0.
 
 use crate::support::{TestCluster, UNAVAILABLE};
-use mux_proto::lndapi::lnrpc::{BakeMacaroonRequest, ListInvoiceRequest, MacaroonPermission};
+use mux_proto::lnrpc::{BakeMacaroonRequest, ListInvoiceRequest, MacaroonPermission};
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::{ApplicationId, PaymentHash};
 use mux_testbed::cluster::{CommandOutput, ReplicaClient};

@@ -1,10 +1,10 @@
 //! Several applications pay through one cluster. None sees another's payment, and none is led to refund its own.
 
 use super::*;
-use mux_proto::lndapi::{lnrpc::Invoice, routerrpc::TrackPaymentsRequest};
 use mux_proto::mux::v1::{
     GetOutgoingPaymentRequest, ListOutgoingPaymentsRequest, SubscribePaymentEventsRequest,
 };
+use mux_proto::{lnrpc::Invoice, routerrpc::TrackPaymentsRequest};
 
 impl SendingCluster {
     /// Runs a `muxcli app` command as the budget admin, and returns a client with the macaroon that it saves.

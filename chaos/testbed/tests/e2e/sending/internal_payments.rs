@@ -1,12 +1,12 @@
 //! Applications pay each other without a route. The simulated nodes have no channel between them.
 
 use super::*;
-use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, CancelInvoiceMsg, SettleInvoiceMsg};
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, CancelInvoiceMsg, SettleInvoiceMsg};
+use mux_proto::lnrpc::{
     DelCanceledInvoiceReq, Invoice, PaymentFailureReason, PaymentHash, invoice::InvoiceState,
 };
-use mux_proto::lndapi::routerrpc::RouteFeeRequest;
 use mux_proto::mux::v1::{AddInvoiceRequest, FetchInvoiceRequest};
+use mux_proto::routerrpc::RouteFeeRequest;
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{ProxyProcess, fetch, metric, ports};
 use mux_testbed::receiver::{DeliveryFault, Receiver};

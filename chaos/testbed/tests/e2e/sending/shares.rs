@@ -2,8 +2,8 @@
 
 use super::*;
 use futures::future::join_all;
-use mux_proto::lndapi::lnrpc::PaymentFailureReason as Reason;
-use mux_proto::lndapi::routerrpc::RouteFeeRequest;
+use mux_proto::lnrpc::PaymentFailureReason as Reason;
+use mux_proto::routerrpc::RouteFeeRequest;
 use std::time::Duration;
 
 async fn estimate(mut client: ReplicaClient, request: RouteFeeRequest) -> Result<Reason, String> {

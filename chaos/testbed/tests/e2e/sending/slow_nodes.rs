@@ -2,8 +2,8 @@
 
 use super::{AMOUNT_MSAT, SendingCluster, assert_paid, begin, final_state, send, track};
 use crate::support::{ALICE, BOB, wait_until};
-use mux_proto::lndapi::routerrpc::{SendPaymentRequest, router_client::RouterClient};
 use mux_proto::lndsim::v1::{SetPayingRequest, StopChainBackendRequest};
+use mux_proto::routerrpc::{SendPaymentRequest, router_client::RouterClient};
 use mux_testbed::cluster::Lnd;
 use mux_testbed::lndsim::payee::{ForeignInvoice, RouteResult};
 use muxd::NodeWiring;

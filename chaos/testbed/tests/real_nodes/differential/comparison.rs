@@ -37,7 +37,7 @@ pub struct Comparison {
 impl Comparison {
     pub fn new() -> Self {
         Self {
-            pool: DescriptorPool::decode(mux_proto::lndapi::DESCRIPTORS).unwrap(),
+            pool: DescriptorPool::decode(mux_proto::LND_DESCRIPTORS).unwrap(),
             names: Default::default(),
             responses: 0,
             states: BTreeSet::new(),

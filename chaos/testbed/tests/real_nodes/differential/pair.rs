@@ -5,10 +5,8 @@ use super::exceptions::{HOP_DELTA, WIRE_RECORD};
 use crate::network::rpc::{self, Client, Subscription};
 use crate::network::{Network, TIMEOUT, wait_until};
 use bytes::Bytes;
-use mux_proto::lndapi::invoicesrpc::{
-    AddHoldInvoiceRequest, AddHoldInvoiceResp, SubscribeSingleInvoiceRequest,
-};
-use mux_proto::lndapi::lnrpc::{self as api, Invoice, InvoiceSubscription, invoice::InvoiceState};
+use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SubscribeSingleInvoiceRequest};
+use mux_proto::lnrpc::{self as api, Invoice, InvoiceSubscription, invoice::InvoiceState};
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::until;
 use prost::Message;
@@ -264,10 +262,10 @@ impl<'a> Pair<'a> {
             let total_amt_msat = amount_msat.cast_signed();
             let route = Some(rpc::Route { total_time_lock, hops, total_amt_msat, ..Default::default() });
             let request = rpc::SendToRoute {
-                payment_hash: invoice.r_hash.to_vec(),
+                payment_hash: invoice.r_hash.clone(),
                 route,
                 skip_temp_err: false,
-                first_hop_custom_records: HashMap::from([(WIRE_RECORD, vec![1])]),
+                first_hop_custom_records: HashMap::from([(WIRE_RECORD, vec![1].into())]),
             };
             let client = payer.client.clone();
             let task = tokio::spawn(async move { client.send_to_route(request).await });

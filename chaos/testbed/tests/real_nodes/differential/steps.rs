@@ -2,9 +2,9 @@
 
 use super::pair::{Kind, Pair, Responses, SUBSCRIBE};
 use bytes::Bytes;
-use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
-use mux_proto::lndapi::invoicesrpc::{CancelInvoiceMsg, LookupInvoiceMsg, SettleInvoiceMsg};
-use mux_proto::lndapi::lnrpc::{self as api, Invoice, InvoiceSubscription, invoice::InvoiceState};
+use mux_proto::invoicesrpc::lookup_invoice_msg::InvoiceRef;
+use mux_proto::invoicesrpc::{CancelInvoiceMsg, LookupInvoiceMsg, SettleInvoiceMsg};
+use mux_proto::lnrpc::{self as api, Invoice, InvoiceSubscription, invoice::InvoiceState};
 use mux_raft::types::Preimage;
 use prost::Message as _;
 use rand::{Rng as _, rngs::StdRng, seq::IndexedRandom as _};

@@ -2,8 +2,8 @@
 
 use super::OfferNetwork;
 use crate::network::{Cln, Peer, rpc};
-use mux_proto::lndapi::lnrpc::{NodeInfo, NodeInfoRequest};
 use mux_proto::lnrpc::ChannelPoint;
+use mux_proto::lnrpc::{NodeInfo, NodeInfoRequest};
 use serde_json::{Value, json};
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -3,7 +3,7 @@
 use super::customer::Customer;
 use super::{OfferNetwork, PRICE_MSAT};
 use crate::network::payouts::{Order, paid, payments, succeeded};
-use mux_proto::lndapi::lnrpc::PaymentFailureReason;
+use mux_proto::lnrpc::PaymentFailureReason;
 use mux_proto::mux::v1::{FetchInvoiceRequest, FetchInvoiceResponse};
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use super::{OfferNetwork, PRICE_MSAT};
 use crate::network::payments::front_nodes_of;
 use crate::network::wallet::Purchase;
 use futures::future::join_all;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_proto::mux::v1::{CreateOfferRequest, HtlcInfo, Invoice, InvoiceState, Offer, OfferState};
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 use super::receiving::USUAL;
 use super::{OfferNetwork, PRICE_MSAT, paying};
 use crate::network::{Lnd, rpc};
-use mux_proto::lndapi::lnrpc::ListPeersResponse;
+use mux_proto::lnrpc::ListPeersResponse;
 use mux_proto::mux::v1::CreateOfferRequest;
 use mux_testbed::cluster::metric;
 use mux_testbed::offer_wallet::OfferWallet;

@@ -3,11 +3,11 @@
 use super::lnd::{LINK_CERT, LINK_MACAROON, TestLnd, WINDOW_BYTES, until};
 use super::payments::{CHANNEL, POLICY, TIME, TestScreener, forward, hash, htlc};
 use crate::support::{connect, take_slot};
-use mux_proto::lndapi::lnrpc::{Invoice, lightning_client::LightningClient};
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, AddHtlcsRequest, DropFinalEventsRequest, FreezeReadsRequest, Power, SetHeightRequest,
     channel_entry::Status as ChannelStatus,
 };
+use mux_proto::lnrpc::{Invoice, lightning_client::LightningClient};
 use mux_proto::routerrpc::ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::{LocalConsensus, SimulatedOutcome};

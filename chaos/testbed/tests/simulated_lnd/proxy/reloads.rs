@@ -2,7 +2,7 @@
 
 use super::standby::{TIMEOUT, start};
 use futures::future::join_all;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use muxd::NodeWiring;
 use muxd_common::macaroon::Macaroon;
 use muxd_front_node::{EndpointConfig, PaymentClient, TAG_RECORD, is_refusal};

@@ -3,7 +3,7 @@
 use super::comparison::Comparison;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lnrpc::Payment;
 use mux_proto::mux::proxy::v1::{JournalStatus, UpdateJournalRequest};
 use mux_proto::mux::v1::BooksReport;
 use mux_raft::consensus::StateCell;

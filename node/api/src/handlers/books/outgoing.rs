@@ -5,8 +5,8 @@
 
 use super::comparison::LISTED_MAX;
 use crate::handlers::view::bytes;
-use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::Payment;
+use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::mux::v1::{BooksDifference, BooksReport, OutgoingBooks, ReceiptGap};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::sending::{OutgoingPayment, PaymentEnd};

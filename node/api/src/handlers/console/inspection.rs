@@ -6,7 +6,7 @@ use super::replicas::call_all;
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use crate::handlers::lnd::call_each;
-use mux_proto::lndapi::lnrpc::{Channel, ListChannelsRequest, ListChannelsResponse};
+use mux_proto::lnrpc::{Channel, ListChannelsRequest, ListChannelsResponse};
 use mux_proto::mux::raft::v1::ReportRequest;
 use mux_proto::mux::raft::v1::relay_request::Call;
 use mux_proto::mux::v1::inspection_service_server::InspectionService;

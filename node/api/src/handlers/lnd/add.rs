@@ -8,7 +8,7 @@ use crate::handlers::context::{Context, deadline};
 use crate::handlers::view::bytes;
 use bitcoin::base58;
 use bytes::Bytes;
-use mux_proto::lndapi::{invoicesrpc, lnrpc};
+use mux_proto::{invoicesrpc, lnrpc};
 use mux_raft::types::{Msat, PaymentHash, Preimage};
 use muxd_lightning::invoice::{
     DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress, FallbackError, HINTS_MAX, InvoiceDescription,

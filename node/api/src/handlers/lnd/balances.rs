@@ -3,7 +3,7 @@
 use super::relay::with_missing;
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_raft::machine::ScopedState;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::types::ApplicationId;

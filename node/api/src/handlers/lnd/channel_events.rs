@@ -7,7 +7,7 @@ use super::relay;
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use mux_proto::lndapi::lnrpc::ChannelEventUpdate;
+use mux_proto::lnrpc::ChannelEventUpdate;
 use mux_raft::types::{NodePubkey, Scope};
 use muxd_common::task;
 use muxd_front_node::{LndClient, LndError, Refusal};

@@ -4,7 +4,7 @@
 use super::relay::{first, merged};
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::{
     ClosedChannelsRequest, ClosedChannelsResponse, EstimateFeeRequest, EstimateFeeResponse,
     FeeReportResponse, ListChannelsRequest, ListChannelsResponse, ListPeersRequest, ListPeersResponse,
     PendingChannelsRequest, PendingChannelsResponse,

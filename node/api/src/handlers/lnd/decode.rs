@@ -5,7 +5,7 @@ use super::error::LndError;
 use crate::handlers::view::bytes;
 use bytes::Bytes;
 use lightning_invoice::RawBolt11Invoice;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use muxd_common::input::foreign_invoice::{ForeignInvoice, ForeignInvoiceError};
 use muxd_common::input::payment_request::{bolt12_error, without_prefix};
 use muxd_lightning::invoice::{fallback_text, network_of};

@@ -3,7 +3,7 @@
 use super::error::{LndError, bytes_32, from_hex};
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline};
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_raft::machine::Command;
 use mux_raft::types::PaymentHash;
 use muxd_replica::audit;

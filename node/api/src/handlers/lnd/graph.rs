@@ -3,7 +3,7 @@
 use super::{info, relay};
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc::{ChanInfoRequest, ChannelEdge, LightningNode, NodeInfo, NodeInfoRequest};
+use mux_proto::lnrpc::{ChanInfoRequest, ChannelEdge, LightningNode, NodeInfo, NodeInfoRequest};
 use tonic::Response;
 
 /// `lnrpc.Lightning/GetNodeInfo`: no graph contains the virtual node, so the replica describes it.

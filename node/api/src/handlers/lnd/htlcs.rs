@@ -3,7 +3,7 @@
 use super::view::{InvoiceWithParts, seconds};
 use crate::handlers::context::Context;
 use bytes::Bytes;
-use mux_proto::lndapi::lnrpc::{InvoiceHtlc, InvoiceHtlcState};
+use mux_proto::lnrpc::{InvoiceHtlc, InvoiceHtlcState};
 use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{FinalState, Htlc, HtlcSet, InvoiceKind, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::parts::{CustomRecords, Part};

@@ -3,7 +3,7 @@
 use super::decode::feature;
 use super::version;
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_raft::machine::State;
 use mux_raft::machine::model::Tip;
 use muxd_lightning::keys::Network;

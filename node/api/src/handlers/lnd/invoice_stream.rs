@@ -11,7 +11,7 @@ use super::feed::{IndexKind, IndexedInvoice, InvoiceEventFeed, InvoiceIndexes, i
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use muxd_common::task;
 use std::collections::VecDeque;

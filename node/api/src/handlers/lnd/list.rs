@@ -3,14 +3,13 @@
 
 use super::error::LndError;
 use super::view;
-use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::model::InvoiceState;
 use prost::Message as _;
@@ -36,11 +35,6 @@ const BATCH: usize = 1_000;
 pub(super) struct EncodedPage(Vec<Bytes>);
 
 impl EncodedPage {
-    pub(super) fn decoded(self) -> RpcResult<lnrpc::ListInvoiceResponse> {
-        let page = lnrpc::ListInvoiceResponse::decode(self.0.concat().as_slice());
-        page.map(Response::new).map_err(|error| Status::internal(error.to_string()))
-    }
-
     /// Returns an empty response, whose body [`send_attached_page`] replaces with this page. tonic would copy the page.
     pub(super) fn attached(self) -> Response<lnrpc::ListInvoiceResponse> {
         let mut response = Response::new(lnrpc::ListInvoiceResponse::default());

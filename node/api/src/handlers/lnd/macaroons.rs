@@ -4,7 +4,7 @@ use super::error::LndError;
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline};
 use crate::handlers::error::ApiError;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_raft::machine::applications::{ApplicationCommand, NewRootKey, PERMISSION_BYTES_MAX};
 use mux_raft::machine::{Command, State, level};
 use mux_raft::network::InboundConnectionInfo;

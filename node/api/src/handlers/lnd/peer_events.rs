@@ -8,8 +8,8 @@ use super::silent::{self, EventStream};
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use mux_proto::lndapi::lnrpc::peer_event::EventType;
-use mux_proto::lndapi::lnrpc::{ListPeersRequest, ListPeersResponse, PeerEvent};
+use mux_proto::lnrpc::peer_event::EventType;
+use mux_proto::lnrpc::{ListPeersRequest, ListPeersResponse, PeerEvent};
 use mux_raft::types::Scope;
 use muxd_common::task;
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,7 +114,7 @@ fn changes(known: &Peers, online: &Peers) -> Vec<PeerEvent> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_proto::lndapi::lnrpc::Peer;
+    use mux_proto::lnrpc::Peer;
 
     /// Applies one poll, in which `None` is a front node that does not respond, and returns the events.
     fn poll(lists: &mut PeerLists, nodes: &[(&str, Option<&str>)]) -> Vec<String> {

@@ -5,7 +5,7 @@ use super::{early, resolution};
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline, fresh_request};
 use crate::handlers::error::ApiError;
-use mux_proto::lndapi::invoicesrpc;
+use mux_proto::invoicesrpc;
 use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::{Command, Rejection};

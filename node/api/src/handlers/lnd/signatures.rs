@@ -4,10 +4,10 @@ use super::error::LndError;
 use super::graph;
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::{
     NodeInfoRequest, SignMessageRequest, SignMessageResponse, VerifyMessageRequest, VerifyMessageResponse,
 };
-use mux_proto::lndapi::signrpc::VerifyMessageReq;
+use mux_proto::signrpc::VerifyMessageReq;
 use secp256k1::ecdsa::{RecoverableSignature, RecoveryId, Signature};
 use secp256k1::{Message, PublicKey, SECP256K1, SecretKey, XOnlyPublicKey, schnorr};
 use sha2::{Digest as _, Sha256};

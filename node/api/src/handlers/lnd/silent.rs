@@ -3,7 +3,7 @@
 
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc::ChanBackupSnapshot;
+use mux_proto::lnrpc::ChanBackupSnapshot;
 use mux_raft::types::Scope;
 use muxd_common::task;
 use std::sync::Arc;

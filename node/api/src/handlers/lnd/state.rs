@@ -1,7 +1,7 @@
 //! Reports whether the replica is ready. LND clients wait for SERVER_ACTIVE before they make other calls.
 
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc;
+use mux_proto::lnrpc;
 use mux_raft::consensus::RaftStatus;
 use muxd_common::task;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Reports an LND version, for clients that check it.
 
-use mux_proto::lndapi::verrpc;
+use mux_proto::verrpc;
 
 /// The LND version whose API the replica implements. Clients use it to decide which fields and calls are available.
 pub(super) const LND: &str = "0.21.2-beta";

@@ -19,8 +19,8 @@ use crate::handlers::error::ApiError;
 use crate::handlers::view::{self, bytes};
 use bytes::Bytes;
 use lightning_invoice::{RawBolt11Invoice, SignedRawBolt11Invoice};
-use mux_proto::lndapi::lnrpc;
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
+use mux_proto::lnrpc;
+use mux_proto::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{Invoice, InvoiceKind, InvoiceState};
 use mux_raft::machine::parts::Part;
@@ -195,6 +195,8 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
         amp_invoice_state: Default::default(),
         is_blinded: false,
         blinded_path_config: None,
+        preimage_released: false,
+        bolt12_detail: None,
     }
 }
 

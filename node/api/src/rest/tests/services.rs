@@ -2,14 +2,14 @@
 //! were recorded.
 
 use futures::stream::{self, BoxStream, StreamExt as _};
-use mux_proto::lndapi::invoicesrpc::invoices_server::{Invoices, InvoicesServer};
-use mux_proto::lndapi::invoicesrpc::{
+use mux_proto::invoicesrpc::invoices_server::{Invoices, InvoicesServer};
+use mux_proto::invoicesrpc::{
     AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg, CancelInvoiceResp, LookupInvoiceMsg,
     SettleInvoiceMsg, SettleInvoiceResp, SubscribeSingleInvoiceRequest, lookup_invoice_msg::InvoiceRef,
 };
-use mux_proto::lndapi::lnrpc::lightning_server::{Lightning, LightningServer};
-use mux_proto::lndapi::lnrpc::state_server::{State, StateServer};
-use mux_proto::lndapi::lnrpc::*;
+use mux_proto::lnrpc::lightning_server::{Lightning, LightningServer};
+use mux_proto::lnrpc::state_server::{State, StateServer};
+use mux_proto::lnrpc::*;
 use std::collections::HashMap;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
@@ -137,8 +137,6 @@ impl Lightning for StubServices {
         answer(Invoice { memo, r_hash: asked.r_hash, ..Invoice::default() })
     }
 
-    type SubscribeInvoicesStream = Stream<Invoice>;
-
     async fn subscribe_invoices(&self, request: Request<InvoiceSubscription>) -> RpcResult<Stream<Invoice>> {
         let asked = request.into_inner();
         if asked.add_index == 9 {
@@ -206,8 +204,6 @@ impl Lightning for StubServices {
 
 #[tonic::async_trait]
 impl State for StubServices {
-    type SubscribeStateStream = Stream<SubscribeStateResponse>;
-
     async fn subscribe_state(
         &self,
         _: Request<SubscribeStateRequest>,
@@ -223,8 +219,6 @@ impl State for StubServices {
 
 #[tonic::async_trait]
 impl Invoices for StubServices {
-    type SubscribeSingleInvoiceStream = Stream<Invoice>;
-
     async fn subscribe_single_invoice(
         &self,
         request: Request<SubscribeSingleInvoiceRequest>,

@@ -9,7 +9,7 @@ use crate::muxcli::connect::{Client, LightningApi, SendingApi};
 use crate::muxcli::failover::CallEffect;
 use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, render};
-use mux_proto::lndapi::lnrpc::ListMacaroonIDsRequest;
+use mux_proto::lnrpc::ListMacaroonIDsRequest;
 use mux_proto::mux::v1::{BakeSpendingMacaroonRequest, Budget, BudgetLimits, SetBudgetRequest};
 use mux_raft::types::Msat;
 use serde_json::json as value;

@@ -3,9 +3,9 @@
 use crate::muxcli::connect::Client;
 use crate::muxcli::failure::{self, Failure};
 use crate::muxcli::output;
-use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::routerrpc::{SendPaymentRequest, TrackPaymentRequest};
+use mux_proto::lnrpc::Payment;
+use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::routerrpc::{SendPaymentRequest, TrackPaymentRequest};
 use mux_raft::types::PaymentHash;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -263,7 +263,11 @@ mod tests {
 
     #[test]
     fn a_channel_is_reported_as_opened_only_if_the_same_subscription_saw_it_pending() {
-        let funding = mux_proto::lnrpc::PendingUpdate { txid: vec![1, 2].into(), output_index: 3 };
+        let funding = mux_proto::lnrpc::PendingUpdate {
+            txid: vec![1, 2].into(),
+            output_index: 3,
+            ..Default::default()
+        };
         let channel = Channel { channel_point: "0201:3".into(), chan_id: 7, ..Default::default() };
         let mut pending = BTreeSet::new();
         assert!(update_for(Changed::OpenChannel(channel.clone()), &mut pending).is_none());

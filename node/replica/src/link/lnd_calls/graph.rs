@@ -110,7 +110,7 @@ async fn query_policies(
         announced.iter().map(|edge| (edge.channel_id, peer_policy(edge, &own))).collect();
     for one in list.channels.iter().filter(|one| !one.is_private) {
         match one.channel.aliases.iter().chain([&one.channel.id]).find_map(|scid| policies.get(scid)) {
-            Some(policy) => facts.policies.extend(policy.map(|policy| (one.channel.id, policy))),
+            Some(policy) => facts.policies.extend(policy.clone().map(|policy| (one.channel.id, policy))),
             None => facts.unannounced.extend([one.channel.id]),
         }
     }
@@ -139,5 +139,5 @@ async fn query_policies(
 
 /// Returns the policy with which the peer forwards to the node whose public key is `own`.
 fn peer_policy(edge: &ChannelEdge, own: &str) -> Option<RoutingPolicy> {
-    if edge.node1_pub == own { edge.node2_policy } else { edge.node1_policy }
+    if edge.node1_pub == own { edge.node2_policy.clone() } else { edge.node1_policy.clone() }
 }

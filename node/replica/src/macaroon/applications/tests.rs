@@ -7,7 +7,7 @@ use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::response::Response;
 use http_body_util::BodyExt as _;
-use mux_proto::lndapi::lnrpc::{BakeMacaroonRequest, CheckMacPermRequest, MacaroonPermission};
+use mux_proto::lnrpc::{BakeMacaroonRequest, CheckMacPermRequest, MacaroonPermission};
 use mux_raft::clock::SystemClock;
 use mux_raft::local::{LocalConsensus, SimulatedOutcome};
 use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, NewRootKey};

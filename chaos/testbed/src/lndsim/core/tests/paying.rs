@@ -2,7 +2,7 @@
 
 use super::{super::SendPayment, *};
 use crate::lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice, PayeeBehavior, RouteResult};
-use mux_proto::lndsim::{
+use mux_proto::{
     lnrpc::{PaymentFailureReason as Reason, payment::PaymentStatus as Status},
     routerrpc::{RouteFeeRequest, SendPaymentRequest},
 };

@@ -1,7 +1,7 @@
 //! Tests of startup states, restarts, and the state that survives a kill.
 
 use super::*;
-use mux_proto::lndsim::lnrpc::WalletState;
+use mux_proto::lnrpc::WalletState;
 
 fn phase(power: Power, duration_ms: u64) -> ctl::restart_request::Phase {
     ctl::restart_request::Phase { power: power.into(), duration_ms }

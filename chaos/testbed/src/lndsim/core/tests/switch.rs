@@ -1,7 +1,7 @@
 //! Tests of the interceptor slot, HTLC delivery, responses, and failures that the client is not notified of.
 
 use super::*;
-use mux_proto::lndsim::{
+use mux_proto::{
     lnrpc::failure::FailureCode,
     routerrpc::{FailureDetail, HtlcInfo, LinkFailEvent},
 };

@@ -2,7 +2,7 @@
 
 use super::super::Reader;
 use crate::network::{Lnd, SendPayment, TIMEOUT, rpc};
-use mux_proto::lndapi::lnrpc::{InvoiceSubscription, invoice::InvoiceState};
+use mux_proto::lnrpc::{InvoiceSubscription, invoice::InvoiceState};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 

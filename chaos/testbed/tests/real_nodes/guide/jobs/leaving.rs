@@ -6,7 +6,7 @@ use super::job::{Effort, Job, node_config};
 use super::lnd_macaroons::{accepted, join_file};
 use super::{NODES, REPLICAS, index_trap};
 use crate::network::{SendPayment, TIMEOUT};
-use mux_proto::lndapi::lnrpc::{ListInvoiceResponse, ListPaymentsRequest, ListPaymentsResponse};
+use mux_proto::lnrpc::{ListInvoiceResponse, ListPaymentsRequest, ListPaymentsResponse};
 use serde_json::Value;
 use std::{collections::BTreeMap, fs};
 

@@ -1,6 +1,6 @@
 use super::*;
-use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
-use mux_proto::lndapi::lnrpc::{HtlcAttempt, Route};
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
+use mux_proto::lnrpc::{HtlcAttempt, Route};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::Command;

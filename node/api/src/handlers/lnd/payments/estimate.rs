@@ -7,8 +7,8 @@ use super::own::OwnInvoice;
 use crate::handlers::context::Context;
 use crate::handlers::lnd::best_tip;
 use crate::handlers::lnd::decode::decode;
-use mux_proto::lndapi::lnrpc::{BlindedPaymentPath, HopHint, PayReq, PaymentFailureReason as Reason};
-use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
+use mux_proto::lnrpc::{BlindedPaymentPath, HopHint, PayReq, PaymentFailureReason as Reason};
+use mux_proto::routerrpc::{RouteFeeRequest, RouteFeeResponse};
 use mux_raft::machine::sending::BudgetLimits;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_common::input::payment_request::bolt12_error;
@@ -253,7 +253,7 @@ async fn estimate<F: Future<Output = Result<RouteFeeResponse, Status>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_proto::lndapi::lnrpc::{BlindedHop, BlindedPath, RouteHint};
+    use mux_proto::lnrpc::{BlindedHop, BlindedPath, RouteHint};
 
     const PAYER: u8 = 1;
     const UNREACHABLE: u8 = 2;

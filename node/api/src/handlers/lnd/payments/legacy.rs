@@ -6,10 +6,10 @@ use super::{Call, Updates, track};
 use crate::handlers::lnd::decode::decode;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use mux_proto::lndapi::lnrpc::fee_limit::Limit;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
-use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason as Reason, SendResponse};
-use mux_proto::lndapi::routerrpc::{self, PaymentState};
+use mux_proto::lnrpc::fee_limit::Limit;
+use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::{self, Payment, PaymentFailureReason as Reason, SendResponse};
+use mux_proto::routerrpc::{self, PaymentState};
 use mux_raft::machine::sending::Outcome;
 use muxd_replica::sending::records::lnd_payment;
 use tonic::Status;
@@ -142,7 +142,7 @@ pub(in crate::handlers::lnd) async fn send_to_route_v2(
     let code = lnrpc::failure::FailureCode::UnknownNextPeer.into();
     Ok(lnrpc::HtlcAttempt {
         status: lnrpc::htlc_attempt::HtlcStatus::Failed.into(),
-        failure: Some(lnrpc::Failure { code, failure_source_index: 0 }),
+        failure: Some(lnrpc::Failure { code, failure_source_index: 0, ..Default::default() }),
         ..lnrpc::HtlcAttempt::default()
     })
 }
@@ -151,7 +151,10 @@ pub(in crate::handlers::lnd) async fn send_to_route(
     call: Call,
     request: routerrpc::SendToRouteRequest,
 ) -> Result<routerrpc::SendToRouteResponse, Status> {
-    Ok(routerrpc::SendToRouteResponse { failure: send_to_route_v2(call, request).await?.failure })
+    Ok(routerrpc::SendToRouteResponse {
+        failure: send_to_route_v2(call, request).await?.failure,
+        ..Default::default()
+    })
 }
 
 pub(in crate::handlers::lnd) async fn send_to_route_sync(

@@ -2,7 +2,7 @@
 
 use super::Call;
 use super::track::{permission_denied, require_complete};
-use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
+use mux_proto::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_raft::archive::ScopedCell;
 use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::sending::OutgoingPayment;

@@ -5,7 +5,7 @@ use super::unpayable::why_unpayable;
 use crate::handlers::context::Context;
 use crate::handlers::lnd::decode::{expiry_s, parse};
 use crate::handlers::lnd::error::bytes_32;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
 use mux_raft::machine::{State, level};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};

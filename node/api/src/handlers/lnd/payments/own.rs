@@ -1,8 +1,8 @@
 //! Recognises the cluster's own invoices by their secret, which only the cluster can issue. A hash alone proves nothing.
 
 use crate::handlers::context::Context;
-use mux_proto::lndapi::lnrpc::BlindedPaymentPath;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::lnrpc::BlindedPaymentPath;
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::internal::InvoiceClaim;
 use mux_raft::machine::model::InvoiceTerms;
 use mux_raft::machine::offers::OfferPayment;

@@ -8,7 +8,7 @@ use super::estimate::{Query, RouteLimits, ask_paying_nodes};
 use super::legacy::{NO_PATH, fee_limit};
 use super::order::amount;
 use crate::handlers::lnd::info::best_tip;
-use mux_proto::lndapi::lnrpc::{
+use mux_proto::lnrpc::{
     PayReq, PaymentFailureReason as Reason, QueryRoutesRequest, QueryRoutesResponse, Route,
 };
 use mux_raft::types::{Msat, NodePubkey};

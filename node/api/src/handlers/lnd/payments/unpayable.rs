@@ -3,7 +3,7 @@
 //! LND records a payment before it builds the first HTLC. If that step fails, the payment stays in flight until LND
 //! restarts (routing/payment_lifecycle.go), and so would its budget and its user's funds.
 
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::routerrpc::SendPaymentRequest;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 
 const KEYSEND_RECORD: u64 = 5_482_373_484;

@@ -74,6 +74,106 @@ pub mod lookup_invoice_msg {
         SetId(::prost::bytes::Bytes),
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateOfferRequest {
+    #[prost(string, tag = "1")]
+    pub description: ::prost::alloc::string::String,
+    /// The amount per item. With 0, the payer chooses it.
+    #[prost(uint64, tag = "2")]
+    pub amount_msat: u64,
+    /// In seconds since the Unix epoch. With 0, the offer never expires.
+    #[prost(uint64, tag = "3")]
+    pub absolute_expiry: u64,
+    /// The most items in one payment.
+    #[prost(uint64, optional, tag = "4")]
+    pub quantity_max: ::core::option::Option<u64>,
+    #[prost(bool, tag = "5")]
+    pub public_node_id: bool,
+    #[prost(message, optional, tag = "6")]
+    pub blinded_path_config: ::core::option::Option<super::lnrpc::BlindedPathConfig>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateOfferResponse {
+    #[prost(string, tag = "1")]
+    pub offer: ::prost::alloc::string::String,
+    /// The offer's id in `mux.v1`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub offer_hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DecodeOfferRequest {
+    #[prost(string, tag = "1")]
+    pub offer: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DecodeOfferResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub offer_hash: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    /// In msat, or in the minor unit of `currency`.
+    #[prost(uint64, optional, tag = "3")]
+    pub amount: ::core::option::Option<u64>,
+    #[prost(string, tag = "4")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "5")]
+    pub absolute_expiry: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    pub quantity_max: ::core::option::Option<u64>,
+    #[prost(bytes = "bytes", tag = "7")]
+    pub offer_issuer_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "8")]
+    pub offer_paths: ::prost::alloc::vec::Vec<super::lnrpc::BlindedPath>,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub features: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "10")]
+    pub chains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "11")]
+    pub currency: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListOffersRequest {
+    /// Lists the offers after this index.
+    #[prost(uint64, tag = "1")]
+    pub index_offset: u64,
+    /// 0 means 100.
+    #[prost(uint32, tag = "2")]
+    pub num_max_offers: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Offer {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(string, tag = "2")]
+    pub offer: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub offer_hash: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "4")]
+    pub disabled: bool,
+    #[prost(int64, tag = "5")]
+    pub creation_date: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOffersResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub offers: ::prost::alloc::vec::Vec<Offer>,
+    #[prost(uint64, tag = "2")]
+    pub last_index_offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisableOfferRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub offer_hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisableOfferResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnableOfferRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub offer_hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnableOfferResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LookupModifier {
@@ -290,6 +390,91 @@ pub mod invoices_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
+        /// Creates one of the cluster's offers, which belongs to the caller's application.
+        pub async fn create_offer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateOfferResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/invoicesrpc.Invoices/CreateOffer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("invoicesrpc.Invoices", "CreateOffer"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Decodes an offer of any node.
+        pub async fn decode_offer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DecodeOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DecodeOfferResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/invoicesrpc.Invoices/DecodeOffer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("invoicesrpc.Invoices", "DecodeOffer"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Returns a page of offers, oldest first. An application gets only its own.
+        pub async fn list_offers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOffersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffersResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/invoicesrpc.Invoices/ListOffers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("invoicesrpc.Invoices", "ListOffers"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Stops answering requests for an offer.
+        pub async fn disable_offer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DisableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DisableOfferResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/invoicesrpc.Invoices/DisableOffer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("invoicesrpc.Invoices", "DisableOffer"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Serves a disabled offer again.
+        pub async fn enable_offer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EnableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnableOfferResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/invoicesrpc.Invoices/EnableOffer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("invoicesrpc.Invoices", "EnableOffer"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
     }
 }
 /// Generated server implementations.
@@ -306,20 +491,16 @@ pub mod invoices_server {
     /// Generated trait containing gRPC methods that should be implemented for use with InvoicesServer.
     #[async_trait]
     pub trait Invoices: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the SubscribeSingleInvoice method.
-        type SubscribeSingleInvoiceStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::super::lnrpc::Invoice, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
         /// Streams the current state of an invoice, and then the invoice after every change.
         async fn subscribe_single_invoice(
             &self,
             request: tonic::Request<super::SubscribeSingleInvoiceRequest>,
         ) -> std::result::Result<
-            tonic::Response<Self::SubscribeSingleInvoiceStream>,
+            tonic::Response<BoxStream<super::super::lnrpc::Invoice>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Cancels an invoice and fails back its held HTLCs. The invoice can no longer be paid.
         async fn cancel_invoice(
             &self,
@@ -327,7 +508,9 @@ pub mod invoices_server {
         ) -> std::result::Result<
             tonic::Response<super::CancelInvoiceResp>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Creates a hold invoice, whose preimage only the caller knows. A payment is held until the invoice is settled or
         /// canceled.
         async fn add_hold_invoice(
@@ -336,7 +519,9 @@ pub mod invoices_server {
         ) -> std::result::Result<
             tonic::Response<super::AddHoldInvoiceResp>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Settles the held payment of a hold invoice with its preimage.
         async fn settle_invoice(
             &self,
@@ -344,14 +529,68 @@ pub mod invoices_server {
         ) -> std::result::Result<
             tonic::Response<super::SettleInvoiceResp>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         async fn lookup_invoice_v2(
             &self,
             request: tonic::Request<super::LookupInvoiceMsg>,
         ) -> std::result::Result<
             tonic::Response<super::super::lnrpc::Invoice>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Creates one of the cluster's offers, which belongs to the caller's application.
+        async fn create_offer(
+            &self,
+            request: tonic::Request<super::CreateOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateOfferResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Decodes an offer of any node.
+        async fn decode_offer(
+            &self,
+            request: tonic::Request<super::DecodeOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DecodeOfferResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns a page of offers, oldest first. An application gets only its own.
+        async fn list_offers(
+            &self,
+            request: tonic::Request<super::ListOffersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffersResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Stops answering requests for an offer.
+        async fn disable_offer(
+            &self,
+            request: tonic::Request<super::DisableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DisableOfferResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Serves a disabled offer again.
+        async fn enable_offer(
+            &self,
+            request: tonic::Request<super::EnableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnableOfferResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     #[derive(Debug)]
     pub struct InvoicesServer<T> {
@@ -458,6 +697,36 @@ pub mod invoices_server {
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
                     crate::rpc::IncomingCall::new(req, encodings, limits)
                         .unary(&self.inner, |service, request| T::lookup_invoice_v2(service, request))
+                }
+                "/invoicesrpc.Invoices/CreateOffer" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::create_offer(service, request))
+                }
+                "/invoicesrpc.Invoices/DecodeOffer" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::decode_offer(service, request))
+                }
+                "/invoicesrpc.Invoices/ListOffers" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::list_offers(service, request))
+                }
+                "/invoicesrpc.Invoices/DisableOffer" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::disable_offer(service, request))
+                }
+                "/invoicesrpc.Invoices/EnableOffer" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::enable_offer(service, request))
                 }
                 _ => {
                     Box::pin(async move {
