@@ -11,6 +11,7 @@ pub(crate) const OFFER_CHAINS: u64 = 2;
 pub(crate) const OFFER_METADATA: u64 = 4;
 pub(crate) const OFFER_AMOUNT: u64 = 8;
 pub(crate) const OFFER_DESCRIPTION: u64 = 10;
+pub(crate) const OFFER_FEATURES: u64 = 12;
 pub(crate) const OFFER_ABSOLUTE_EXPIRY: u64 = 14;
 pub(crate) const OFFER_PATHS: u64 = 16;
 pub(crate) const OFFER_QUANTITY_MAX: u64 = 20;
@@ -32,7 +33,7 @@ pub(crate) const INVOICE_NODE_ID: u64 = 176;
 pub(crate) const ERROR_TEXT: u64 = 5;
 
 /// 21 million bitcoin.
-pub(crate) const AMOUNT_MSAT_MAX: u64 = 21_000_000 * 100_000_000_000;
+pub const AMOUNT_MSAT_MAX: u64 = 21_000_000 * 100_000_000_000;
 
 const SIMNET_GENESIS: [u8; 32] = [
     0xf6, 0x7a, 0xd7, 0x69, 0x5d, 0x9b, 0x66, 0x2a, 0x72, 0xff, 0x3d, 0x8e, 0xdb, 0xbb, 0x2d, 0xe0, 0xbf,

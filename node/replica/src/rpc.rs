@@ -86,6 +86,13 @@ pub const RPCS: &[Rpc] = &[
     scoped("/invoicesrpc.Invoices/AddHoldInvoice", WRITE_INVOICES).post("/v2/invoices/hodl"),
     scoped("/invoicesrpc.Invoices/SettleInvoice", WRITE_INVOICES).unlimited().post("/v2/invoices/settle"),
     scoped("/invoicesrpc.Invoices/LookupInvoiceV2", WRITE_INVOICES).get("/v2/invoices/lookup"),
+    scoped("/invoicesrpc.Invoices/CreateOffer", WRITE_INVOICES).audited().post("/v2/invoices/createoffer"),
+    scoped("/invoicesrpc.Invoices/DecodeOffer", READ_INVOICES)
+        .get("/v2/invoices/decodeoffer/{offer}")
+        .without_quorum(),
+    scoped("/invoicesrpc.Invoices/ListOffers", READ_INVOICES).get("/v2/invoices/offers"),
+    scoped("/invoicesrpc.Invoices/DisableOffer", WRITE_INVOICES).audited().post("/v2/invoices/disableoffer"),
+    scoped("/invoicesrpc.Invoices/EnableOffer", WRITE_INVOICES).audited().post("/v2/invoices/enableoffer"),
     scoped("/lnmux.Service/GetInfo", INFO).without_quorum(),
     scoped("/lnmux.Service/AddInvoice", WRITE_INVOICES).without_quorum(),
     scoped("/lnmux.Service/SubscribeInvoiceAccepted", READ_INVOICES).long_lived(),
@@ -251,7 +258,7 @@ pub const RPCS: &[Rpc] = &[
 ];
 
 /// The protobuf packages of LND's services, including those that a replica does not serve.
-pub const LND_PACKAGES: [&str; 13] = [
+pub const LND_PACKAGES: [&str; 15] = [
     "lnrpc",
     "invoicesrpc",
     "routerrpc",
@@ -265,6 +272,8 @@ pub const LND_PACKAGES: [&str; 13] = [
     "autopilotrpc",
     "neutrinorpc",
     "devrpc",
+    "switchrpc",
+    "watchonlyrpc",
 ];
 
 /// One RPC of the client API, with its access rules.

@@ -11,6 +11,7 @@ mod limits;
 mod lnd;
 mod lnd_applications;
 mod lnd_payments;
+mod lnd_requests;
 mod lnd_settled;
 mod lnmux;
 mod lnurl;

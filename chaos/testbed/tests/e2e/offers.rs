@@ -51,6 +51,7 @@ async fn an_applications_offer_is_paid_and_survives_a_restore() {
     Box::pin(shop.keep_applications_apart(hash)).await;
     Box::pin(shop.disable_and_enable()).await;
     Box::pin(shop.pay_the_wallet()).await;
+    Box::pin(shop.use_lnds_calls()).await;
 
     shop.world.step("a restore recovers the payment, and `offer enable` the offer");
     shop.world.cluster.lose_replicas().await.unwrap();
@@ -188,6 +189,37 @@ impl Shop {
         self.pay(&earlier).await;
         assert_eq!(self.world.json(0, &["offer", "enable", &self.id]).await["state"], "active");
         assert_eq!(self.fetch().await.unwrap().amount_msat, Msat(300_000));
+    }
+
+    async fn use_lnds_calls(&mut self) {
+        const EXPIRY: &str = "4000000000";
+        self.world.step("LND's calls create, decode, list and disable an application's offer");
+        let desk = JsonClient::new(&self.world.cluster, &self.world.cluster.dir().join("desk.macaroon"));
+        let call =
+            async |method: &str, request| desk.call(&format!("invoicesrpc.Invoices/{method}"), request).await;
+        let terms = json!({ "description": "Cake", "amount_msat": 7_000, "absolute_expiry": EXPIRY, "quantity_max": 0 });
+        let created = call("CreateOffer", terms).await;
+        let (offer, hash) = (text(&created["offer"]), &created["offer_hash"]);
+        let decoded = call("DecodeOffer", json!({ "offer": offer })).await;
+        assert_eq!(
+            json!([
+                decoded["offer_hash"],
+                decoded["description"],
+                decoded["amount"],
+                decoded["absolute_expiry"]
+            ]),
+            json!([hash, "Cake", "7000", EXPIRY])
+        );
+        assert_eq!(self.wallet.fetch(offer, 40, "").await.unwrap().amount_msat, Msat(280_000));
+
+        desk.expect("invoicesrpc.Invoices/DisableOffer", json!({ "offer_hash": hash }), "Ok:").await;
+        let page = call("ListOffers", json!({})).await;
+        let [listed] = page["offers"].as_array().unwrap().as_slice() else { panic!("{page}") };
+        assert_eq!(
+            json!([listed["offer"], listed["disabled"], page["last_index_offset"]]),
+            json!([offer, true, "2"])
+        );
+        assert_eq!(call("ListOffers", json!({ "index_offset": 2 })).await["offers"], json!([]));
     }
 
     async fn pay_the_wallet(&mut self) {

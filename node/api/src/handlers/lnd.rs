@@ -8,7 +8,8 @@
 //! * A preimage is returned only after the settle decision is committed, even if the client supplied it.
 //! * `services` maps each RPC to its handler. `payments` has those for outgoing payments.
 //! * `relay` passes read-only calls about channels, peers and the graph on to the front nodes.
-//! * `elsewhere` responds to the LND calls that a replica does not implement.
+//! * `elsewhere` responds to the LND calls that a replica does not implement. The tests' `lnd_requests.txt` declares
+//!   what becomes of each call and request field.
 
 mod add;
 mod balances;
@@ -29,6 +30,7 @@ mod invoice_stream;
 mod list;
 mod lookup;
 mod macaroons;
+mod offers;
 mod payments;
 mod peer_events;
 mod relay;

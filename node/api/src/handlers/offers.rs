@@ -1,10 +1,10 @@
 //! `mux.v1.OfferService`, and the invoices for the cluster's BOLT 12 offers.
 
-mod create;
+pub(super) mod create;
 mod dependents;
 mod fetch;
 mod issue;
-mod registry;
+pub(super) mod registry;
 mod view;
 
 pub(super) use dependents::Dependents;
@@ -29,7 +29,7 @@ impl OfferService for OfferApi {
         });
         let deadline = deadline(request.metadata());
         let request = create::with_header_key(request)?;
-        Ok(Response::new(Box::pin(create::create(&self.0, request, deadline)).await?))
+        Ok(Response::new(Box::pin(create::create(&self.0, request, None, deadline)).await?))
     }
 
     async fn list_offers(&self, request: Request<ListOffersRequest>) -> RpcResult<ListOffersResponse> {

@@ -99,10 +99,8 @@ pub(super) async fn call_unserved(mut routes: Routes, call: &str, metadata: Head
     let path = PathAndQuery::try_from(format!("/{call}")).unwrap_or_else(|_| PathAndQuery::from_static("/"));
     let Ok(response) = routes.call(request(path, metadata, Empty::<Bytes>::new())).await;
     let status = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
-    status.map_or_else(
-        || RestError::new(Code::Unimplemented, "this call is not served here; send it to a front node"),
-        RestError::from,
-    )
+    status
+        .map_or_else(|| RestError::new(Code::Unimplemented, "this call is not served here"), RestError::from)
 }
 
 fn request<B>(path: PathAndQuery, metadata: HeaderMap, body: B) -> http::Request<B> {

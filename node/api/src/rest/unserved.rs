@@ -1,5 +1,5 @@
 //! The REST routes of LND's RPCs that a replica does not serve (channels, routing, wallet). The gateway forwards them
-//! to the gRPC services, whose error lists the front nodes.
+//! to the gRPC services, whose error gives the reason.
 
 use super::table::{RestRoute, rule};
 use muxd_replica::rpc::Verb;

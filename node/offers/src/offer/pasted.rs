@@ -33,6 +33,11 @@ pub fn looks_like_offer(text: &str) -> bool {
 /// # Errors
 /// [`OfferError`], which names the actual format if it is recognized.
 pub fn parse(text: &str) -> Result<ParsedOffer, OfferError> {
+    ParsedOffer::decode(&bytes(text)?)
+}
+
+/// Returns the TLV stream of an offer's text.
+pub(super) fn bytes(text: &str) -> Result<Vec<u8>, OfferError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(OfferError::TooLong(TEXT_BYTES_MAX));
     }
@@ -52,7 +57,7 @@ pub fn parse(text: &str) -> Result<ParsedOffer, OfferError> {
     if self::text(&bytes) != lower || parts.split('+').any(str::is_empty) {
         return Err(OfferError::Damaged);
     }
-    ParsedOffer::decode(&bytes)
+    Ok(bytes)
 }
 
 /// Removes whitespace, surrounding punctuation and quotes, including those between the strings of a TXT record.

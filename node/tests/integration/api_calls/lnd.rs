@@ -451,9 +451,7 @@ async fn an_idempotency_key_is_refused_if_any_field_of_the_request_differs() {
 #[tokio::test]
 async fn node_only_calls_fail_with_unimplemented_and_name_the_front_nodes() {
     let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
-    for path in
-        ["/routerrpc.Router/BuildRoute", "/lnrpc.Lightning/OpenChannel", "/walletrpc.WalletKit/ListUnspent"]
-    {
+    for path in ["/lnrpc.Lightning/OpenChannel", "/chainrpc.ChainKit/GetBlock"] {
         let mut client = tonic::client::Grpc::new(server.link().await);
         client.ready().await.unwrap();
         let codec = tonic_prost::ProstCodec::<GetInfoRequest, GetInfoRequest>::default();

@@ -101,7 +101,7 @@ impl JsonClient {
     }
 
     /// Makes a call, and asserts that a message or the status contains `part`.
-    pub(super) async fn expect(&self, rpc: &str, request: Value, part: &str) -> Call {
+    pub(crate) async fn expect(&self, rpc: &str, request: Value, part: &str) -> Call {
         let mut call = self.start(rpc, &request.to_string()).await;
         assert!(call.reaches(part).await, "{rpc} {request}: expected {part}, got {call}");
         call
@@ -117,7 +117,7 @@ fn channel(cluster: &Cluster, at: usize) -> Channel {
 
 /// What a call has returned so far.
 #[derive(Default)]
-pub(super) struct Call {
+pub(crate) struct Call {
     pub(super) messages: Vec<String>,
     /// The code, a colon and the message. Empty until the call has ended.
     pub(super) status: String,

@@ -32,7 +32,7 @@ const QUEUE: usize = 64;
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response stream of a subscription: the queued invoices, then the status that ended the stream.
-pub struct InvoiceStream {
+pub(super) struct InvoiceStream {
     invoices: mpsc::Receiver<Arc<lnrpc::Invoice>>,
     final_status: Arc<OnceLock<Status>>,
     is_over: bool,

@@ -3,7 +3,8 @@
 use super::payments::{self, each, estimate, legacy, once, routes, send, track};
 use super::{
     LndServices, add, balances, blocks, channel_events, channels, decode, delete, graph, info,
-    invoice_stream, list, lookup, macaroons, peer_events, settle, signatures, silent, single, state, version,
+    invoice_stream, list, lookup, macaroons, offers, peer_events, settle, signatures, silent, single, state,
+    version,
 };
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline};
@@ -195,6 +196,16 @@ service! { Invoices, |context, request|
         settle::settle_invoice(context, request).await;
     fn lookup_invoice_v2(invoicesrpc::LookupInvoiceMsg) -> lnrpc::Invoice =
         lookup::lookup_invoice_v2(context, request.get_ref().clone(), deadline(request.metadata())).await;
+    fn create_offer(invoicesrpc::CreateOfferRequest) -> invoicesrpc::CreateOfferResponse =
+        offers::create_offer(context, request).await;
+    fn decode_offer(invoicesrpc::DecodeOfferRequest) -> invoicesrpc::DecodeOfferResponse =
+        offers::decode_offer(context, &request.get_ref().offer);
+    fn list_offers(invoicesrpc::ListOffersRequest) -> invoicesrpc::ListOffersResponse =
+        offers::list_offers(context, request.into_inner()).await;
+    fn disable_offer(invoicesrpc::DisableOfferRequest) -> invoicesrpc::DisableOfferResponse =
+        offers::set_disabled(context, request.map(|request| request.offer_hash), true).await;
+    fn enable_offer(invoicesrpc::EnableOfferRequest) -> invoicesrpc::EnableOfferResponse =
+        offers::set_disabled(context, request.map(|request| request.offer_hash), false).await;
 }
 
 service! { Versioner, |context, request|

@@ -3,8 +3,8 @@
 use mux_proto::verrpc;
 
 /// The LND version whose API the replica implements. Clients use it to decide which fields and calls are available.
-pub(super) const LND: &str = "0.21.2-beta";
-const PARTS: [u32; 3] = [0, 21, 2];
+pub(super) const LND: &str = "0.22.0-beta";
+const PARTS: [u32; 3] = [0, 22, 0];
 
 /// Returns the commit string for `GetInfo` and `GetVersion`.
 pub(super) fn commit() -> String {

@@ -28,9 +28,11 @@ const LIFETIME_SLACK_S: u64 = 30;
 const QUANTITY_WARNING: &str = "wallets that cannot choose a quantity, such as Core Lightning's xpay, cannot pay this \
                                 offer: create one without a maximum quantity for them";
 
-pub(super) async fn create(
+/// `expires_at_ms` replaces the request's `expiry_seconds`.
+pub(in crate::handlers) async fn create(
     context: &Context,
     request: CreateOfferRequest,
+    expires_at_ms: Option<u64>,
     deadline: Instant,
 ) -> Result<CreateOfferResponse, ApiError> {
     check_limits(&request)?;
@@ -50,18 +52,18 @@ pub(super) async fn create(
         Some(offer) => (offer, false),
         None => {
             // Refuse invalid terms before any proxy has to connect.
-            record(context, &request, owner, nonce, vec![context.keys.node_pubkey()])?;
+            record(context, &request, expires_at_ms, owner, nonce, vec![context.keys.node_pubkey()])?;
             let mut nodes = choose_nodes(context, &named, deadline).await?;
             // The best is first, because Core Lightning tries only one.
             nodes.sort_by_cached_key(|node| audience(&context.offer_path(node)));
-            let record = record(context, &request, owner, nonce, nodes)?;
+            let record = record(context, &request, expires_at_ms, owner, nonce, nodes)?;
             let offer =
                 registry::commit(context, OfferCommand::Put(record.clone()), &record, deadline).await?;
             let is_new = offer.id[..] == record.id.0;
             (offer, is_new)
         }
     };
-    if !is_new && !is_same(&request, &named, &offer) {
+    if !is_new && !is_same(&request, expires_at_ms, &named, &offer) {
         return Err(ApiError::Exists(
             "the idempotency key was already used for an offer with different parameters".into(),
         ));
@@ -74,7 +76,9 @@ pub(super) async fn create(
 }
 
 /// Takes the idempotency key from the metadata if the message has none, because REST clients put it there for invoices.
-pub(super) fn with_header_key(call: Request<CreateOfferRequest>) -> Result<CreateOfferRequest, ApiError> {
+pub(in crate::handlers) fn with_header_key(
+    call: Request<CreateOfferRequest>,
+) -> Result<CreateOfferRequest, ApiError> {
     let (metadata, _, mut request) = call.into_parts();
     if let Some(key) = metadata.get("idempotency-key").filter(|_| request.idempotency_key.is_empty()) {
         let invalid = |_| ApiError::Invalid("idempotency-key: use only printable ASCII characters".into());
@@ -109,6 +113,7 @@ fn nonce(context: &Context, key: &str) -> [u8; 12] {
 fn record(
     context: &Context,
     request: &CreateOfferRequest,
+    expires_at_ms: Option<u64>,
     owner: Option<ApplicationId>,
     nonce: [u8; 12],
     front_nodes: Vec<NodePubkey>,
@@ -119,7 +124,8 @@ fn record(
         owner,
         amount_msat: Msat(request.amount_msat),
         description: request.description.clone(),
-        expires_at_ms: (request.expiry_seconds > 0).then(|| (now_s + request.expiry_seconds) * 1_000),
+        expires_at_ms: expires_at_ms
+            .or_else(|| (request.expiry_seconds > 0).then(|| (now_s + request.expiry_seconds) * 1_000)),
         quantity_max: Some(request.quantity_max).filter(|most| *most > 1),
         front_nodes,
     };
@@ -208,13 +214,19 @@ async fn choose_nodes(
     }))
 }
 
-fn is_same(request: &CreateOfferRequest, named: &[NodePubkey], offer: &Offer) -> bool {
+fn is_same(
+    request: &CreateOfferRequest,
+    expires_at_ms: Option<u64>,
+    named: &[NodePubkey],
+    offer: &Offer,
+) -> bool {
     let lifetime_s = offer.expires_at_ms.saturating_sub(offer.created_at_ms) / 1_000;
+    let has_lifetime = (offer.expires_at_ms == 0) == (request.expiry_seconds == 0)
+        && lifetime_s.abs_diff(request.expiry_seconds) <= LIFETIME_SLACK_S;
     let has_node = |node: &NodePubkey| offer.paths.iter().any(|path| path.node[..] == node.0);
     (offer.amount_msat, &offer.description) == (request.amount_msat, &request.description)
         && offer.quantity_max.max(1) == request.quantity_max.max(1)
-        && (offer.expires_at_ms == 0) == (request.expiry_seconds == 0)
-        && lifetime_s.abs_diff(request.expiry_seconds) <= LIFETIME_SLACK_S
+        && expires_at_ms.map_or(has_lifetime, |at_ms| at_ms == offer.expires_at_ms)
         && (named.is_empty() || (named.len() == offer.paths.len() && named.iter().all(has_node)))
 }
 

@@ -15,14 +15,14 @@ const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
 /// An offer as a user names it.
-pub(super) struct Reference {
+pub(in crate::handlers) struct Reference {
     /// 8 to 64 lower-case hexadecimal digits.
-    pub(super) id_prefix: String,
+    pub(in crate::handlers) id_prefix: String,
     parsed: Option<ParsedOffer>,
 }
 
 impl Reference {
-    pub(super) fn parse(text: &str) -> Result<Self, ApiError> {
+    pub(in crate::handlers) fn parse(text: &str) -> Result<Self, ApiError> {
         // REST returns the id in Base64.
         if text.ends_with('=')
             && let Some(id) = decode(text).filter(|id| id.len() == 32)
@@ -101,7 +101,7 @@ pub(super) async fn list(
     Ok(ListOffersResponse { offers: view::checked(context, &page, deadline).await, next_before })
 }
 
-pub(super) async fn disable(
+pub(in crate::handlers) async fn disable(
     context: &Context,
     reference: &Reference,
     deadline: Instant,
@@ -112,7 +112,7 @@ pub(super) async fn disable(
     commit(context, command, &record, deadline).await
 }
 
-pub(super) async fn enable(
+pub(in crate::handlers) async fn enable(
     context: &Context,
     reference: &Reference,
     deadline: Instant,
