@@ -94,8 +94,7 @@ pub mod lnd {
     pub type Attached = EndpointConnection;
     pub use muxd_front_node::{
         CertificateSource, Dialer, EndpointConfig, EndpointConnection, FrontNodeConfig, InterceptorStream,
-        LndClient, LndError, LndListener, LndNet, NodeVersion, PinnedCertificates, Refusal, TlsError,
-        VerifiedNodes, gate,
+        LndClient, LndError, LndListener, LndNet, PinnedCertificates, Refusal, TlsError, VerifiedNodes, gate,
     };
 }
 

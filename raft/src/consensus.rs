@@ -102,6 +102,9 @@ pub trait Consensus: Send + Sync + 'static {
     /// replicas learn of the change within seconds.
     fn reaches(&self, _node: NodePubkey, _reached: bool) {}
 
+    /// Records whether a front node runs a supported release, for which the feature level may wait.
+    fn note_supported(&self, _node: NodePubkey, _is_supported: bool) {}
+
     /// Records what the front nodes' clocks show at this moment. A cluster with front nodes steps its log time only as
     /// far as the leader's report allows. A program that never calls this relies on the replicas' clocks alone.
     fn report_outside_time(&self, _time: OutsideTime) {}

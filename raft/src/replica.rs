@@ -139,7 +139,7 @@ impl Replica {
     }
 
     /// Starts a replica like [`Replica::start_with`], which serves only once its links or another replica confirm its state.
-    /// The cluster's feature level does not rise above `level_hold`.
+    /// The cluster's feature level does not rise above `level_hold`, and waits for [`Consensus::note_supported`].
     #[doc(hidden)]
     pub fn start_awaiting_proxies(
         config: ReplicaConfig,
@@ -412,6 +412,10 @@ impl Consensus for Replica {
 
     fn reaches(&self, node: NodePubkey, reached: bool) {
         self.core.local.known_peers.reaches(node, reached);
+    }
+
+    fn note_supported(&self, node: NodePubkey, is_supported: bool) {
+        self.core.local.supported_nodes.iter().for_each(|nodes| _ = nodes.lock().insert(node, is_supported));
     }
 
     fn report_outside_time(&self, time: crate::clock::OutsideTime) {

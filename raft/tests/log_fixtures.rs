@@ -310,7 +310,7 @@ fn the_fixtures_contain_a_committed_hold_invoice_and_an_invoice_settled_early() 
 #[test]
 fn verified_channels_are_in_the_fixtures() {
     let state = FixtureReplayer::replay(level::VERIFIED_CHANNELS).state;
-    let is_verified = |chan_id| state.is_channel_verified(&support::node(2), chan_id);
+    let is_verified = |chan_id| state.admits_holds(&support::node(2), chan_id);
     assert!(is_verified(write::NEW_CHANNEL) && !is_verified(write::NEW_CHANNEL + 1));
 }
 

@@ -9,7 +9,7 @@
 //!   and the journal that lets a killed process recover as LND would.
 //!
 //! With [`Config::is_cln`], the node simulates Core Lightning and runs the real plugin: see `core::cln`. Otherwise,
-//! the behavior is that of LND 0.21.2 / 0.20.3 and later. File names in comments refer to LND's source.
+//! the behavior is that of LND 0.22. File names in comments refer to LND's source.
 
 pub mod cli;
 pub mod core;

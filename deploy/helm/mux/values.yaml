@@ -165,6 +165,8 @@ rollout:
   allowWithoutSpare: false
   # Whether a scale-down may leave a majority of the replicas in one zone.
   allowZoneMajority: false
+  # Allows the upgrade from 0.10 although an enabled front node is too old. The feature level then waits for that node.
+  allowOldNodes: false
 
 # During an upgrade, pods with an ordinal below this number keep their current image and configuration.
 updatePartition: 0

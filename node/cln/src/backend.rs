@@ -54,7 +54,7 @@ pub async fn check_plugin(socket: &Path) -> anyhow::Result<()> {
     })?;
     let check = async {
         let (plugin, _messages) = client::PluginClient::open(Box::new(stream)).await?;
-        session::Info::checked(&plugin).await.map(drop)
+        session::Info::read(&plugin).await.map(drop)
     };
     in_time(check).await?.map_err(|status| anyhow!("{}", status.message()))
 }

@@ -3,7 +3,7 @@
 use crate::frames::{FrameReader, frame};
 use anyhow::{Context as _, anyhow};
 use mux_machine::types::NodePubkey;
-use muxd_front_node::gate::check_cln_version;
+use muxd_front_node::{CLN_PREFIX, NodeRelease};
 use muxd_lightning::keys::Network;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -20,6 +20,8 @@ pub struct ClnSettings {
     pub pubkey: NodePubkey,
     /// The alias that the node announces.
     pub alias: String,
+    /// The version.
+    pub release: NodeRelease,
     /// The node's Bitcoin network.
     pub network: Network,
     /// The ports for peers and for gRPC.
@@ -35,14 +37,13 @@ pub struct ClnSettings {
 }
 
 impl ClnSettings {
-    /// Asks the CLN whose RPC socket is `rpc`, and checks its version.
+    /// Asks the CLN whose RPC socket is `rpc`.
     ///
     /// # Errors
     /// A message with the problem and the remedy.
     pub async fn read(rpc: &Path) -> anyhow::Result<Self> {
         let info = in_time(call(rpc, "getinfo")).await??;
         let text = |key: &str| info[key].as_str().unwrap_or_default();
-        check_cln_version(text("version"))?;
         let listed = in_time(call(rpc, "listconfigs")).await??;
         let options = &listed["configs"];
         let bound = info["binding"].as_array().into_iter().flatten().map(|binding| &binding["port"]);
@@ -50,6 +51,7 @@ impl ClnSettings {
         Ok(Self {
             pubkey: text("id").parse::<NodePubkey>()?,
             alias: text("alias").to_owned(),
+            release: NodeRelease::of(&format!("{CLN_PREFIX}{}", text("version"))),
             network: text("network").parse::<Network>()?,
             ports: ports.filter_map(|port| u16::try_from(port.as_u64()?).ok()).collect(),
             has_address: info["address"].get(0).is_some(),

@@ -1,7 +1,6 @@
 //! The plugin, which holds a cluster's HTLCs inside CLN and delivers them to a proxy over a Unix socket.
 //!
-//! `core` has the rules, with `methods` and `hook_result`. This module has the I/O, and `process` keeps a crash from
-//! failing HTLCs.
+//! `core` has the rules, with `methods` and `hook_result`. This module has the I/O, and `process` the entry point.
 
 mod core;
 mod hook_result;
@@ -101,8 +100,7 @@ async fn run(
     to_cln: &mpsc::Sender<String>,
     sockets: Sockets,
 ) {
-    let version = std::env::var("LIGHTNINGD_VERSION").unwrap_or_default();
-    let (Sockets { rpc, mut proxies }, mut plugin) = (sockets, Plugin::for_version(&version));
+    let (Sockets { rpc, mut proxies }, mut plugin) = (sockets, Plugin::default());
     let ((responses, requests), (to_rpc, frames)) = (split(rpc), mpsc::channel(FRAMES_QUEUED_MAX));
     let (mut responses, mut tasks) = (FrameReader::new(responses), JoinSet::new());
     tasks.spawn(async move { drop(write_frames(requests, frames).await) });

@@ -295,8 +295,8 @@ impl LndClient {
         if let Some((node, network)) = &self.expected {
             gate::check(&info, node, network, &self.endpoint)?;
             // The connection has been restored, to another implementation than the one that the caller knows.
-            if info.version.starts_with(gate::CLN_PREFIX) != (self.kind() == NodeKind::Cln) {
-                return Err(Refusal::Version { actual: info.version }.into());
+            if crate::NodeRelease::of(&info.version).kind != self.kind() {
+                return Err(Refusal::OtherImplementation.into());
             }
         }
         Ok(info)

@@ -78,12 +78,9 @@ pub enum Refusal {
         /// The node's network.
         actual: String,
     },
-    /// This LND version can lose funds in a force-close, because it drops intercepted on-chain HTLCs after one block.
-    #[error("LND {actual} cannot be used safely: upgrade it to 0.21.2 or later")]
-    Version {
-        /// The version that the node reported.
-        actual: String,
-    },
+    /// Another implementation has taken the place of the one that this connection knows.
+    #[error("the node has changed between LND and Core Lightning; reconnecting")]
+    OtherImplementation,
     /// The endpoint is a proxy's listener for another interceptor.
     #[error(
         "{endpoint} is a proxy's port for another interceptor: use the address in the proxy's cluster.listen"
@@ -204,10 +201,6 @@ const BAD_MACAROON: [&str; 10] = [
     "caveat \"",
 ];
 
-/// LND's errors for closing a channel that is already closing or has just closed.
-const CLOSING_ALREADY: [&str; 2] =
-    ["channel is already in the process of being force closed", "channel not found"];
-
 impl LndError {
     /// Classifies the status that LND or the transport returned for `call`.
     #[must_use]
@@ -249,10 +242,14 @@ impl LndError {
         matches!(self, Self::Rpc { message, .. } if message.contains(SLOT_TAKEN))
     }
 
-    /// Returns whether a close failed because the channel is already closing or closed.
-    #[must_use]
-    pub fn is_closing_already(&self) -> bool {
-        matches!(self, Self::Rpc { message, .. } if CLOSING_ALREADY.contains(&message.as_str()))
+    /// Returns whether a close failed because LND has already broadcast its commitment.
+    pub(crate) fn is_closing_already(&self) -> bool {
+        matches!(self, Self::Rpc { message, .. } if message == "channel is already in the process of being force closed")
+    }
+
+    /// Returns whether a close failed because a closing transaction has confirmed.
+    pub(crate) fn is_closed_already(&self) -> bool {
+        matches!(self, Self::Rpc { message, .. } if message == "channel not found")
     }
 
     /// Returns whether `AddInvoice` failed because LND has an invoice with that hash.
@@ -368,7 +365,7 @@ mod tests {
         let error = |text: &str| LndError::from_status("CloseChannel", "a:1", &Status::unknown(text));
         assert!(error("interceptor already exists").is_slot_taken());
         assert!(error("channel is already in the process of being force closed").is_closing_already());
-        assert!(error("channel not found").is_closing_already());
+        assert!(error("channel not found").is_closed_already());
         assert!(!error("unable to find arbitrator").is_closing_already());
         assert!(LndError::from_status("LookupHtlcResolution", "a:1", &Status::not_found("")).is_not_found());
     }

@@ -31,7 +31,6 @@ impl NodeKind {
                 order: DeliveryOrder::ById,
                 replays: ReplayScope::AnyHtlc,
                 refusal: ForwardRefusal::FailWhileActive,
-                carries_holds: true,
                 closes_for_settled: false,
                 proves_claims: false,
             },
@@ -39,7 +38,6 @@ impl NodeKind {
                 order: DeliveryOrder::ByCommitment,
                 replays: ReplayScope::Unanswered,
                 refusal: ForwardRefusal::Fail,
-                carries_holds: false,
                 closes_for_settled: true,
                 proves_claims: true,
             },
@@ -59,9 +57,6 @@ pub struct BackendProperties {
     pub replays: ReplayScope,
     /// The response that makes the node fail a forward back.
     pub refusal: ForwardRefusal,
-    /// Whether the node can carry a part of a hold invoice. After a restart, CLN fails the HTLCs of a closing channel
-    /// without asking its plugins, so a payer could take back a payment that the application has accepted.
-    pub carries_holds: bool,
     /// Whether the node force-closes by itself for a settled HTLC that its peer does not remove.
     pub closes_for_settled: bool,
     /// Whether "settled on chain" means a confirmed claim. LND also reports that for the peer's timeout spend.

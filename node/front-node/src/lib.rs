@@ -40,11 +40,11 @@ mod logged_errors;
 mod net;
 mod new_htlcs;
 pub mod permissions;
+mod release;
 mod replay_guard;
 #[doc(hidden)]
 pub mod rescue;
 pub mod stream;
-mod tested_versions;
 mod tls;
 mod tls_net;
 mod verified_nodes;
@@ -62,7 +62,6 @@ pub use error::{
     LndError, NO_RECORDS, Outage, RENEW_JOIN_FILE, Refusal, are_macaroons_disabled, is_macaroon_missing,
     is_no_route,
 };
-pub use gate::NodeVersion;
 pub use generation::{Generation, GenerationSource, LOG_INDEX};
 pub use kind::{BackendProperties, DeliveryOrder, FRONT_NODE_KIND, ForwardRefusal, NodeKind, ReplayScope};
 pub use listing::{commitment, listing};
@@ -70,8 +69,8 @@ pub use local_lnd::LocalLnd;
 pub use logged_errors::LoggedErrors;
 pub use net::{LndListener, LndNet};
 pub use new_htlcs::{ChannelSnapshot, Commitment, NewHtlcTracker};
+pub use release::{CLN_PREFIX, NodeRelease};
 pub use replay_guard::guarded_resume;
-pub use tested_versions::untested_version;
 pub use tls::{PinnedCertificates, TlsError};
 pub use tls_net::TlsNet;
 pub use verified_nodes::VerifiedNodes;

@@ -1,8 +1,8 @@
 //! The protective force-close, for a proxy and for a link.
 //!
-//! An off-chain SETTLE does not make LND defend the HTLC. If the peer stays offline or stops signing, or LND no longer
-//! replays the HTLC, the peer takes the money back. The channel is therefore force-closed, and the HTLC is settled again
-//! when LND delivers it from the chain.
+//! LND defends an HTLC only if it has stored the preimage. LND 0.22 does that for a SETTLE that reaches the channel's link,
+//! but not while the peer is offline, and LND 0.21 never does. The peer could then take the money back. The channel is
+//! therefore force-closed, and the HTLC is settled again if LND delivers it from the chain.
 
 use crate::deltas::LND_BROADCAST_DELTA;
 use crate::{LndClient, LndError};
@@ -78,8 +78,16 @@ impl CloseAttempts {
     }
 }
 
-/// Force-closes a channel if one of these incoming HTLCs (index and preimage) is still pending on it. Returns the indexes
-/// that LND has resolved, and logs a failure.
+/// What an attempt to force-close a channel has found out.
+#[derive(Debug, Default)]
+pub struct CloseFindings {
+    /// The indexes of the HTLCs that LND has resolved.
+    pub resolved: Vec<u64>,
+    /// Whether a closing transaction has confirmed. LND does not deliver an HTLC from the chain if it has the preimage.
+    pub is_on_chain: bool,
+}
+
+/// Force-closes a channel if one of these incoming HTLCs (index and preimage) is still pending on it, and logs a failure.
 ///
 /// LND gets the preimages first. It then bumps the commitment's fee to meet the HTLCs' expiry, and closes the channel by itself
 /// if this function cannot. A peer can make LND mark a channel as borked; `ListChannels` omits such a channel, so its channel
@@ -89,7 +97,7 @@ pub async fn force_close(
     alias: &str,
     chan_id: u64,
     htlcs: Vec<(u64, Option<Preimage>)>,
-) -> Vec<u64> {
+) -> CloseFindings {
     let (mut resolved, mut unresolved) = (Vec::new(), Vec::new());
     for (htlc_id, preimage) in htlcs {
         // The caller may lag behind LND, for example after an outage.
@@ -108,16 +116,18 @@ pub async fn force_close(
             );
         }
     }
-    match close_for(client, chan_id, unresolved).await {
+    let closed = close_for(client, chan_id, unresolved).await;
+    let is_on_chain = closed.as_ref().is_err_and(LndError::is_closed_already);
+    match closed {
         Ok(true) => {
             tracing::error!(front_node = %alias, chan_id, "force-closing a channel to save settled HTLCs")
         }
-        Err(error) if !error.is_closing_already() => {
+        Err(error) if !is_on_chain && !error.is_closing_already() => {
             tracing::error!(front_node = %alias, chan_id, %error, "CRITICAL: the force-close failed");
         }
         Ok(false) | Err(_) => {}
     }
-    resolved
+    CloseFindings { resolved, is_on_chain }
 }
 
 /// Returns whether the channel had to be closed.

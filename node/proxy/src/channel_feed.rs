@@ -1,6 +1,6 @@
 //! Shares the proxy's subscription to channel events with the replicas.
 //!
-//! LND 0.21 builds an event with the whole channel for each commitment and each subscriber. A replica needs such an event
+//! LND builds an event with the whole channel for each commitment and each subscriber. A replica needs such an event
 //! only for a channel's first HTLC on its interceptor stream, and lists the channels if the event is missing.
 
 use axum::body::Body;
@@ -89,7 +89,7 @@ fn until_gap(events: broadcast::Receiver<Box<ChannelEventUpdate>>) -> impl Strea
     futures::stream::unfold(events, |mut events| async move { Some((*events.recv().await.ok()?, events)) })
 }
 
-/// Dropping it ends the replicas' subscriptions. They take an unbroken subscription as proof that LND has not restarted.
+/// Dropping it ends the replicas' subscriptions. They then list the channels, in case they have missed an event.
 pub(super) struct Publisher {
     feed: ChannelFeed,
     events: broadcast::Sender<Box<ChannelEventUpdate>>,
@@ -99,10 +99,6 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub(super) fn has_subscribers(&self) -> bool {
-        self.events.receiver_count() > 0
-    }
-
     pub(super) fn publish(&mut self, event: &ChannelEventUpdate) {
         if let Some(Changed::UpdatedChannel(update)) = &event.channel {
             let is_takeover =

@@ -6,7 +6,7 @@ use mux_machine::types::NodePubkey;
 use mux_proto::lnrpc::GetInfoResponse;
 use muxd_common::input::encoded;
 use muxd_front_node::permissions::{FIREWALL_METHODS, PAYING, PROXY, TRACKING};
-use muxd_front_node::{LndError, Refusal, gate};
+use muxd_front_node::{LndError, NodeRelease, Refusal, gate};
 use muxd_lightning::keys::Network;
 
 const BAKE_REMEDY: &str = "bake it on this node with `muxd setup --dir DIR`, where DIR contains proxy.toml";
@@ -27,10 +27,8 @@ pub async fn check_connection(config: &ProxyConfig) -> anyhow::Result<Vec<String
     } else if !info.require_htlc_interceptor {
         bail!(Refusal::InterceptorNotRequired);
     }
-    let mut warnings = Vec::new();
-    if gate::can_peer_stop_interceptor(&info.version) {
-        warnings.push(gate::STOPPABLE_INTERCEPTOR.to_owned());
-    }
+    let too_old = NodeRelease::of(&info.version).check().err();
+    let mut warnings = Vec::from_iter(too_old.map(|error| format!("{error:#}")));
     let mut macaroons = vec![("lnd.macaroon", &config.lnd.macaroon, PROXY)];
     if let Some(sending) = &config.lnd.sending {
         macaroons.push(("sending.macaroon", &sending.macaroon, PAYING));

@@ -13,7 +13,7 @@ use mux_proto::mux::proxy::v1::{
     SendMessageResponse,
 };
 use muxd_cln::backend::ClnNet;
-use muxd_front_node::{Generation, LocalLnd, NodeVersion};
+use muxd_front_node::{Generation, LocalLnd};
 use muxd_messenger::node::{MessageNode, NodeProblem};
 use muxd_messenger::routes::{Graph, LndGraph, RouteFinder};
 use muxd_messenger::{ExchangeStream, LndNode, Messenger};
@@ -65,16 +65,7 @@ async fn node_id(slot: InterceptorSlotHandle) -> Result<PublicKey, NodeProblem> 
     let problem = |why: &str| NodeProblem(format!("the proxy cannot get LND's public key: {why}"));
     let lnd = slot.lnd().map_err(|status| problem(status.message()))?;
     let info = lnd.checked_info().await.map_err(|error| problem(&error.to_string()))?;
-    // `muxd setup` does not learn the port of such an LND, and the default may be another node's.
-    if is_too_old(&info.version) {
-        return Err(NodeProblem("LND does not support onion messages: upgrade it to 0.21 or later".into()));
-    }
     info.identity_pubkey.parse().map_err(|_| problem("GetInfo returned an invalid key"))
-}
-
-/// Returns whether this version of LND is known to lack onion messages.
-pub(crate) fn is_too_old(version: &str) -> bool {
-    version.parse::<NodeVersion>().is_ok_and(|version| (version.major, version.minor) < (0, 21))
 }
 
 /// Returns the routes for one listener. Without `messages`, they return UNIMPLEMENTED.

@@ -79,6 +79,10 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
     let dir = Box::pin(proxy_dir::choose(&node, options, join_dir)).await?;
     let (mut document, mut record) =
         (Document::read(dir.join(CONFIG))?, Document::read(dir.join(SETUP_RECORD))?);
+    // A node that is already set up must still get new macaroons and join files.
+    if document.is_new() {
+        node.release.check()?;
+    }
     Box::pin(proxy_dir::claim(&node, &document, &mut record, join_dir)).await?;
     node.add_section(&mut document)?;
     let peer_warning = node.add_peer_address(&mut document);
@@ -119,7 +123,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
     let listeners = config.listeners().map(|(_, listen)| listen).chain([config.metrics.listen]);
     let join = JoinFile {
         network: node.network,
-        kind: node.kind(),
+        kind: node.release.kind,
         pubkey: node.pubkey,
         alias,
         endpoints: vec![endpoint(&config, &host)?],

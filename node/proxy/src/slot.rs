@@ -75,7 +75,7 @@ enum SlotTaskEvent {
     /// The decisions that the journal had at the start.
     Loaded(Vec<Decision>),
     /// The channel of a force-close, and the indexes of its HTLCs that are final.
-    CloseEnded(u64, Vec<u64>),
+    CloseEnded(u64, muxd_front_node::rescue::CloseFindings),
     Claimed {
         client: ClientId,
         at: LogIndex,

@@ -13,7 +13,7 @@
 //! * `node_locks` ensures one supervisor for each front node of the cluster's definition.
 //! * `assign` is the leader's task that chooses link owners.
 //! * `supervisor` is the task of one link, and `core` is its HTLC logic.
-//! * `channel_verifier` finds the channels that may carry hold invoices, and `slot_reporter` records their HTLC slots.
+//! * `slot_reporter` records the channels' HTLC slots.
 //! * `reach` calculates the liquidity that payers can use, and `view` gives it and the connection to the API.
 //! * `refusals` keeps the HTLCs that the links failed back, and `reasons` explains them.
 //! * `journal` writes receipts to the proxy's journal.
@@ -22,7 +22,6 @@
 
 mod assign;
 mod backoff;
-mod channel_verifier;
 mod config;
 mod core;
 mod journal;

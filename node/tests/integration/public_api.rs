@@ -137,11 +137,11 @@ use muxd::link::{
     AssignConfig as _, ChannelSums as _, LinkPhase as _, LinkStatus as _, LinkTiming as _, Links as _,
     LinksConfig as _, RescueConfig as _,
 };
-use muxd::lnd::gate::{NodeVersion as _, ParseVersionError as _, check as _};
+use muxd::lnd::gate::check as _;
 use muxd::lnd::{
     Acquaintances as _, Attached as _, CertificateSource as _, Dialer as _, EndpointConfig as _,
     FrontNodeConfig as _, InterceptorStream as _, LndClient as _, LndError as _, LndListener as _,
-    LndNet as _, NodeVersion as _, PinnedCertificates as _, Refusal as _, TlsError as _,
+    LndNet as _, PinnedCertificates as _, Refusal as _, TlsError as _,
 };
 use muxd::lnurl::{
     Addresses as _, COMMENT_MAX as _, Issuer as _, NoPayee as _, NotIssued as _, Order as _, Payee as _,

@@ -108,6 +108,9 @@ pub(crate) struct LocalReplica {
     pub(crate) latch: FatalErrorLatch,
     pub(crate) time: LogTimeKeeper,
     pub(crate) known_peers: KnownPeers,
+    /// Whether each front node that has answered this replica runs a supported release. `None` in a program without links.
+    pub(crate) supported_nodes:
+        Option<parking_lot::Mutex<std::collections::BTreeMap<crate::types::NodePubkey, bool>>>,
     pub(crate) status: watch::Sender<RaftStatus>,
     /// The message for the operator, set once this replica learns that it was removed.
     pub(crate) removed: OnceLock<String>,

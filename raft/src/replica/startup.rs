@@ -128,6 +128,7 @@ pub(super) async fn start(
         participation,
         latch,
         time: LogTimeKeeper::new(Arc::new(clock)),
+        supported_nodes: awaits_proxies.then(Default::default),
         known_peers: KnownPeers::new(id, wiring.feature_level_max, level_hold),
         status: watch::Sender::new(RaftStatus { id, ..RaftStatus::default() }),
         removed: OnceLock::new(),

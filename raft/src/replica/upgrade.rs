@@ -85,6 +85,7 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
     let known = others.fold(core.local.known_peers.feature_level_max(), u16::min);
     let early = planted(Mutant::LevelTooEarly);
     let (all, known) = if early { (true, core.local.known_peers.feature_level_max()) } else { (all, known) };
+    let known = if awaited_nodes(&core.local).is_empty() { known } else { known.min(level::HOLD_NODES - 1) };
     if !all || known <= level {
         return false;
     }
@@ -120,6 +121,20 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
             }
         }
     }
+}
+
+/// Returns the aliases of the enabled front nodes that this replica has not seen run a supported release.
+fn awaited_nodes(local: &LocalReplica) -> Vec<String> {
+    let Some(supported) = local.supported_nodes.as_ref().map(|nodes| nodes.lock().clone()) else {
+        return Vec::new();
+    };
+    local.cell.read(|state| {
+        let awaited = state.active_front_nodes().filter(|front| supported.get(&front.node) != Some(&true));
+        awaited
+            .filter(|_| state.feature_level() < level::HOLD_NODES)
+            .map(|front| front.alias.clone())
+            .collect()
+    })
 }
 
 /// Permanently registers the store ids of this replica and the members that responded. Returns how many of them were
@@ -174,6 +189,11 @@ pub(super) fn held_back_by(local: &LocalReplica, level: u16) -> String {
         }
     }
     old.append(&mut unknown);
+    if level + 1 == level::HOLD_NODES {
+        let why =
+            |alias| format!("front node {alias} is too old or unreachable: upgrade, start or disable it");
+        old.extend(awaited_nodes(local).into_iter().map(why));
+    }
     if old.is_empty() {
         "the level will be raised once all members respond to the leader at about the same time and no replica is joining"
             .into()

@@ -87,7 +87,7 @@ pub(crate) fn history() -> FixtureReplayer {
         commands_of_applications(&machine.state),
         commands_of_definition(),
         commands_of_internal_payments(&machine.state),
-        vec![tick_with_term_id()],
+        vec![tick_with_term_id(), report_of_hold_support(&machine.state)],
     ];
     for command in later.concat() {
         // Append the command twice, because `append` gives some entries an earlier request id, and those are not
@@ -104,6 +104,13 @@ fn tick_with_term_id() -> Command {
     let mut extension = CommandExtension::default();
     extension.term_id = Some(TermId(14));
     Command::Tick.with_extension(extension)
+}
+
+fn report_of_hold_support(state: &mux_raft::machine::State) -> Command {
+    let (front, mut extension) = (state.front_nodes().next().unwrap(), CommandExtension::default());
+    extension.carries_holds = Some(true);
+    let (node, session) = (front.node, front.last_session);
+    Command::LinkReport { node, session, tip: None, inactive_channels: Vec::new() }.with_extension(extension)
 }
 
 fn commands_of_recovery() -> Vec<Command> {

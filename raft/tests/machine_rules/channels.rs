@@ -1,4 +1,4 @@
-//! A new channel carries the parts of a hold invoice only after a replica has verified it.
+//! Which nodes and channels carry the parts of a hold invoice.
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn an_oversized_entry_and_an_unknown_front_node_are_rejected() {
         let reply = world.run(Command::VerifyChannels { node: node(number), chan_ids: vec![NEW; count] });
         assert!(matches!(reply, Reply::Rejected(_)), "{reply:?}");
     }
-    assert!(!world.state.is_channel_verified(&node(1), NEW));
+    assert!(!world.state.admits_holds(&node(1), NEW));
 }
 
 #[test]
@@ -54,4 +54,25 @@ fn after_a_restore_a_part_is_not_failed_for_a_verification_that_the_backup_lacks
     world.up(1, 1, 101);
     world.report(1, HEIGHT + 1);
     world.hold(1, over(NEW, 0));
+}
+
+#[test]
+fn from_level_15_a_nodes_release_decides_and_an_accepted_part_stays() {
+    let mut world = at_level(level::HOLD_NODES);
+    let report = |world: &mut MachineHarness, carries_holds| {
+        let session = world.state.front_node(&node(1)).unwrap().last_session;
+        let mut extension = mux_raft::machine::extension::CommandExtension::default();
+        extension.carries_holds = Some(carries_holds);
+        let report = Command::LinkReport { node: node(1), session, tip: None, inactive_channels: Vec::new() };
+        let report = report.with_extension(extension);
+        assert_eq!((report.level(), world.run(report)), (15, Reply::Done));
+        assert!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap() == world.state);
+    };
+    report(&mut world, true);
+    world.hold(1, over(NEW, 0));
+    report(&mut world, false);
+    world.hold(1, over(NEW, 0));
+    assert_eq!(temporary(world.judge(1, over(NEW - 1, 1))), TemporaryCause::GateClosed);
+    world.hold(1, ProposedHtlc { chan_id: NEW, ..part(2, 2, 100, 1000) });
+    assert_eq!([1, 2].map(|number| world.state.carries_holds(&node(number))), [Some(false), None]);
 }

@@ -7,8 +7,10 @@ use mux_raft::machine::refusals::{REFUSALS_PER_ENTRY_MAX, RefusedHtlc};
 const REFUSED: Verdict = Verdict::Fail(FailReason::MppTimeout);
 
 fn report(session: SessionId, refusals: Vec<RefusedHtlc>) -> Command {
+    let mut extension = mux_raft::machine::extension::CommandExtension::default();
+    extension.refusals = refusals;
     Command::LinkReport { node: node(1), session, tip: None, inactive_channels: Vec::new() }
-        .with_refusals(refusals)
+        .with_extension(extension)
 }
 
 fn refused(htlc_id: u64) -> RefusedHtlc {

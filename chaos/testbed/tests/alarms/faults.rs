@@ -1,7 +1,6 @@
 //! Faults and remedies that rows of several areas need.
 
 use crate::support::{SOON, TestCluster};
-use mux_proto::lndsim::v1::SetFlagsRequest;
 use mux_raft::machine::model::LND_INTERCEPT_DELTA;
 use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::ProxyProcess;
@@ -30,11 +29,6 @@ impl TestCluster {
     }
 
     /// Makes an LND report this version.
-    pub(crate) async fn set_lnd_version(&self, lnd: usize, version: &str) {
-        let flags = SetFlagsRequest { version: Some(version.to_owned()), ..Default::default() };
-        self.cluster.lnds[lnd].control().set_flags(flags).await.unwrap();
-    }
-
     pub(crate) async fn kill_replicas(&mut self, indexes: &[usize]) {
         for at in indexes {
             self.cluster.replicas[*at].process.kill().await.unwrap();

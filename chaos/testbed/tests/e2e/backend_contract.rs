@@ -405,20 +405,21 @@ async fn cln_holds_an_htlc_that_arrives_while_no_proxy_is_connected() {
 }
 
 #[tokio::test]
-async fn an_htlc_that_cln_fails_at_its_start_on_a_closing_channel_is_never_reported_as_settled() {
+async fn cln_replays_an_htlc_of_a_closed_channel_at_its_start_and_claims_it() {
     let node = Node::start(true).await;
     let mut client = node.intercept().await;
     let id = node.add(VIRTUAL_SCID);
     client.next_htlc().await;
     node.force_close(id);
     client.next_htlc().await;
-    // The record is saved before the on-chain delivery is followed by another check.
-    client.calls.closed_channels().await.unwrap();
     node.run(Command::Restart(RestartRequest::default()));
+    drop(client);
+    let mut client = node.intercept().await;
+    assert_eq!(client.next_htlc().await.id, Some(id));
     client.answer(id, HtlcAction::Settle(PREIMAGE));
-    let client = node.intercept().await;
-    node.mine(EXPIRY + 10 - HEIGHT);
-    assert_eq!(client.outcome(id).await, (false, false));
+    node.wait(id, |htlc| !htlc.answers.is_empty()).await;
+    node.mine(6);
+    assert_eq!(client.outcome(id).await, (true, false));
 }
 
 async fn a_node_whose_newest_block_has_an_old_timestamp_is_not_synced(node: Node) {

@@ -61,36 +61,40 @@ async fn no_htlc_at_cln_fails_when_its_proxy_or_a_replica_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hold_invoices_exclude_cln_and_preflight_checks_report_a_wrong_version_or_network() {
-    let world = TestCluster::start(|options| options.cln = true).await;
-    let (client, cln) = (&world.cluster.replicas[0].client, &world.cluster.lnds[CLN]);
+async fn a_cln_carries_hold_invoices_unless_it_is_too_old_and_a_wrong_network_is_reported() {
+    let mut world = TestCluster::start(|options| options.cln = true).await;
     let (hash, request) =
         (Preimage([1; 32]).payment_hash(), AddInvoiceRequest { amount_msat: 500_000, ..Default::default() });
 
-    world.step("a hold invoice names only LND, and a part that a payer sends through CLN anyway is refused");
+    world.wait_hold_nodes(&[ALICE, CLN]).await;
+    let (preimage, both) = (Preimage([3; 32]), world.hold_invoice(&Preimage([3; 32])).await);
+    let holding = world.begin(PaymentPlan::new("held", both, 1).only_through(world.cluster.lnds[CLN].node));
+    world.wait_state(preimage.payment_hash(), InvoiceState::Accepted).await;
+
+    world.step(
+        "with an old CLN, a hold invoice names only LND, and a part that arrives there anyway is refused",
+    );
+    world.set_lnd_version(CLN, "v26.06.9").await;
+    world.wait_hold_nodes(&[ALICE]).await;
+    world.settle_hold(&preimage, holding).await;
+    let (client, cln) = (&world.cluster.replicas[0].client, &world.cluster.lnds[CLN]);
     let hold = AddInvoiceRequest { payment_hash: hash.0.to_vec().into(), ..request.clone() };
     let hold = client.add_invoice(hold).await.unwrap().payment_request;
-    let hints = hold.parse::<lightning_invoice::Bolt11Invoice>().unwrap().route_hints();
-    assert_eq!(
-        Vec::from_iter(hints.iter().map(|hint| hint.0[0].src_node_id.serialize())),
-        [world.cluster.lnds[ALICE].node.0]
-    );
     let given = AddInvoiceRequest { preimage: vec![2; 32].into(), ..request };
     let given = client.add_invoice(given).await.unwrap().payment_request;
     let detour = PaymentPlan::new("detour", with_hints_of(&world, &hold, &given), 1).only_through(cln.node);
     let paying = world.begin(detour.expecting(ExpectedOutcome::Any));
     world.wait_htlc(CLN, hash, |htlc| htlc.outcome.is_some() && !htlc.node_paid).await;
     paying.abort();
-    let invoice = client.invoice(hash).await.unwrap().unwrap();
-    assert_eq!((invoice.state(), invoice.htlcs), (InvoiceState::Open, Vec::new()));
+    assert_eq!(client.invoice(hash).await.unwrap().unwrap().state(), InvoiceState::Open);
 
     world.step("an invoice with the application's preimage is no hold invoice");
     let record = world.pay(PaymentPlan::new("given", given, 1).only_through(cln.node)).await;
     assert_eq!(record.ends, [PaymentOutcome::Settled]);
 
     for (version, network, expected) in [
-        ("v25.05", "regtest", "Core Lightning v25.05 cannot be used"),
-        ("v26.06", "mainnet", "the node runs on mainnet"),
+        ("v25.09", "regtest", "bob runs a version of LND or Core Lightning whose bugs"),
+        ("v26.12", "mainnet", "the node runs on mainnet"),
     ] {
         world.step(expected);
         let flags = SetFlagsRequest {

@@ -100,6 +100,18 @@ async fn a_joined_macaroon_reaches_every_replica_but_no_log_or_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_lnd_cannot_join_but_one_of_the_cluster_can_renew_its_join_file() {
+    let world = start(1).await;
+    let file = write_join_file(&world, BOB, &world.cluster.lnds[BOB].macaroon);
+    for (version, is_accepted) in [("0.21.6-beta", false), ("0.21.7-beta", true), ("0.21.2-beta", true)] {
+        world.set_lnd_version(BOB, version).await;
+        let joined = world.try_cli(0, &["front-node", "join", &file]).await;
+        let is_named = joined.err.contains("LND 0.21.6 has bugs that can lose payments: upgrade it");
+        assert_eq!((joined.done(), is_named), (is_accepted, !is_accepted), "{joined:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_joins_after_the_last_backup_leaves_no_gap() {
     let mut world = start(1).await;
     // A cluster without events dates every gap as harmless.

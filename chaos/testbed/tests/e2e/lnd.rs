@@ -163,7 +163,6 @@ async fn decided_on_chain(world: &mut TestCluster) {
     world.wait_state(hash, InvoiceState::Settling).await;
     let chan_id = record.parts[0].chan_id;
     close(world, chan_id).await;
-    world.wait_htlc(ALICE, hash, |htlc| htlc.answers.iter().any(|answer| answer.on_chain)).await;
     mine_until_final(world, hash).await;
     world.limit(ALICE, Stage::Final).await;
     let invoice = world.wait_state(hash, InvoiceState::Settled).await;
@@ -171,8 +170,9 @@ async fn decided_on_chain(world: &mut TestCluster) {
     reopen(world).await;
 }
 
-/// Two payments go on chain. Only the claim of the first one confirms.
+/// Two payments go on chain. Only the claim of the first one confirms, but this old LND reports both as settled.
 async fn claim_and_timeout(world: &mut TestCluster) {
+    world.set_lnd_version(ALICE, "0.21.2-beta").await;
     let alice = world.cluster.lnds[ALICE].node;
     let mut hashes = Vec::new();
     for is_stuck in [false, true] {

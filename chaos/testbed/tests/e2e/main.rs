@@ -32,6 +32,7 @@ mod lnd;
 mod lnd_api;
 mod lost_files;
 mod members;
+mod node_releases;
 mod observability;
 mod offers;
 mod payments;

@@ -4,13 +4,20 @@ use super::store::Store;
 use mux_testbed::real::{LND_0_22, Release};
 use std::time::Duration;
 
-/// Defines one test of a scenario for each backend: `all`, `lnd`, `cln`, or those in a list.
+/// Defines one test of a scenario for each backend: `all`, `lnd`, `cln`, those that carry hold invoices
+/// (`holds`, `lnd_holds`), or those in a list.
 macro_rules! scenario {
     (all: $name:ident) => {
         scenario!([lnd_0_22_bbolt, lnd_0_22_sqlite, lnd_0_22_postgres, lnd_0_21_bbolt, cln_26_12, cln_26_06]: $name);
     };
     (lnd: $name:ident) => {
         scenario!([lnd_0_22_bbolt, lnd_0_22_sqlite, lnd_0_22_postgres, lnd_0_21_bbolt]: $name);
+    };
+    (holds: $name:ident) => {
+        scenario!([lnd_0_22_bbolt, lnd_0_22_sqlite, lnd_0_22_postgres, cln_26_12, cln_26_06]: $name);
+    };
+    (lnd_holds: $name:ident) => {
+        scenario!([lnd_0_22_bbolt, lnd_0_22_sqlite, lnd_0_22_postgres]: $name);
     };
     (cln: $name:ident) => {
         scenario!([cln_26_12, cln_26_06]: $name);
@@ -26,7 +33,7 @@ macro_rules! scenario {
     };
 }
 
-pub const LND_0_21: Release = Release { variable: "MUX_TEST_LND_0_21", command: "lnd", version: "0.21." };
+const LND_0_21: Release = Release { variable: "MUX_TEST_LND_0_21", command: "lnd", version: "0.21." };
 const CLN_26_12: Release =
     Release { variable: "MUX_TEST_CLN_26_12", command: "lightningd", version: "26.12" };
 const CLN_26_06: Release =
@@ -58,6 +65,10 @@ impl Backend {
 
     pub fn is_cln(self) -> bool {
         self.release.command == "lightningd"
+    }
+
+    pub fn carries_holds(self) -> bool {
+        self.release != LND_0_21
     }
 
     /// Returns the number of blocks to mine on top of new channels. A restarted CLN scans the last 30 blocks again, and

@@ -34,7 +34,8 @@ def getrawblockbyheight(height):
 
 
 def estimatefees():
-    return {"feerate_floor": 1_000, "feerates": [{"blocks": blocks, "feerate": 10_000} for blocks in (2, 6, 12, 100)]}
+    # btcd refuses a claim that pays exactly 1 sat/vB.
+    return {"feerate_floor": 3_000, "feerates": [{"blocks": blocks, "feerate": 10_000} for blocks in (2, 6, 12, 100)]}
 
 
 def sendrawtransaction(tx, **_):

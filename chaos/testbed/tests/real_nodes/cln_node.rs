@@ -21,6 +21,8 @@ pub struct Cln {
     pub process: Process,
     /// The directory of the network, which has the sockets.
     pub dir: PathBuf,
+    /// Whether [`Self::stop`] has killed the process.
+    pub is_stopped: bool,
     executable: Executable,
     arguments: Vec<OsString>,
 }
@@ -94,7 +96,7 @@ impl Cln {
         let executable = Executable::at(backend.release.program().unwrap());
         let process = Process::start(name, &executable, &arguments, &base).unwrap();
         let client = ClnClient(dir.join("lightning-rpc"));
-        let mut cln = Self { peer, client, process, dir, executable, arguments };
+        let mut cln = Self { peer, client, process, dir, is_stopped: false, executable, arguments };
         let info = cln.wait_info().await;
         wait_until("CLN accepts peers", || async { tokio::net::TcpStream::connect(peers).await.ok() }).await;
         backend.release.check(info["version"].as_str().unwrap()).unwrap();
@@ -102,11 +104,18 @@ impl Cln {
         cln
     }
 
-    /// Kills `lightningd` if it runs, and starts it again.
-    pub async fn restart(&mut self) {
+    /// Kills `lightningd` if it runs.
+    pub async fn stop(&mut self) {
         if self.process.is_running() {
             self.process.kill().await.unwrap();
         }
+        self.is_stopped = true;
+    }
+
+    /// Kills `lightningd` if it runs, and starts it again.
+    pub async fn restart(&mut self) {
+        self.stop().await;
+        self.is_stopped = false;
         let logs = self.dir.parent().unwrap();
         self.process = Process::start(self.name, &self.executable, &self.arguments, logs).unwrap();
         self.wait_info().await;
@@ -152,17 +161,13 @@ impl Cln {
         wait_until(&format!("{} has {count} active channels", self.name), active).await;
     }
 
-    /// Returns the ids of the plugin's two processes: the one that CLN started, and its worker.
-    pub fn plugin_pids(&self) -> [u32; 2] {
-        let children = |pid: u32| -> Vec<u32> {
-            let list = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
-            list.split_whitespace().map(|child| child.parse().unwrap()).collect()
-        };
+    pub fn plugin_pid(&self) -> u32 {
+        let children =
+            std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.process.pid())).unwrap();
         let is_plugin = |pid: &u32| {
             std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
                 .is_ok_and(|line| line.contains("mux-cln-plugin"))
         };
-        let parent = children(self.process.pid()).into_iter().find(is_plugin).unwrap();
-        [parent, children(parent)[0]]
+        children.split_whitespace().map(|child| child.parse().unwrap()).find(is_plugin).unwrap()
     }
 }

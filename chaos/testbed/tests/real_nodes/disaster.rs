@@ -81,11 +81,10 @@ async fn the_old_majority_returns_after_a_restore_and_is_fenced(backend: Backend
     assert!(restored.done() && !restored.out.contains("WARNING"), "{restored:?}");
     let mut old = network.cluster.start_restored().unwrap();
     network.wait_ready().await;
-    // Core Lightning carries no hold invoices.
-    let held = if backend.is_cln() {
-        None
-    } else {
+    let held = if backend.carries_holds() {
         Some(HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await)
+    } else {
+        None
     };
     network.pay_over(channel, &unpaid).await;
 
@@ -281,9 +280,9 @@ struct DeleteAllPayments {
     all_payments: bool,
 }
 
-scenario!(lnd: hold_invoices_accepted_after_the_backup_are_collected_with_and_without_a_journal);
+scenario!(holds: hold_invoices_accepted_after_the_backup_are_collected_with_and_without_a_journal);
 async fn hold_invoices_accepted_after_the_backup_are_collected_with_and_without_a_journal(backend: Backend) {
-    for is_proxied in [true, false] {
+    for is_proxied in [true, false].into_iter().filter(|is_proxied| *is_proxied || !backend.is_cln()) {
         let mut network = Network::start(backend, &["payer", "closer"], &["alice"], is_proxied).await;
         let backup = network.cluster.save_backup("backup").await.unwrap();
         let off_chain = HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await;
@@ -339,7 +338,7 @@ async fn without_a_journal_void_open_refuses_paid_stateless_and_lightning_addres
     network.end().await;
 }
 
-scenario!(lnd: without_a_journal_an_expired_hold_invoice_is_collected_when_its_close_confirms);
+scenario!(lnd_holds: without_a_journal_an_expired_hold_invoice_is_collected_when_its_close_confirms);
 async fn without_a_journal_an_expired_hold_invoice_is_collected_when_its_close_confirms(backend: Backend) {
     const EXPIRY_SECS: u32 = 30;
     let mut network = Network::start(backend, &["payer"], &["alice"], false).await;
@@ -400,10 +399,10 @@ async fn a_restored_cluster_whose_volumes_are_put_back_is_suspended_and_loses_no
     network.wait_ready().await;
     let hash = network.pay_over(channel, &paid).await.hash();
     network.wait_state(hash, InvoiceState::Settled).await;
-    let held = if backend.is_cln() {
-        None
-    } else {
+    let held = if backend.carries_holds() {
         Some(HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await)
+    } else {
+        None
     };
 
     network.roll_back().await;
@@ -456,7 +455,7 @@ async fn a_rollback_that_loses_only_a_payout_and_a_revocation_suspends_the_clust
     setup.network.end().await;
 }
 
-scenario!(lnd: a_replaced_cluster_stays_fenced_when_the_only_proxy_loses_its_directory);
+scenario!(lnd_holds: a_replaced_cluster_stays_fenced_when_the_only_proxy_loses_its_directory);
 async fn a_replaced_cluster_stays_fenced_when_the_only_proxy_loses_its_directory(backend: Backend) {
     let mut network = Network::start(backend, &["payer"], &["alice"], true).await;
     let backup = network.cluster.save_covering_backup(TIMEOUT).await.unwrap();

@@ -2,6 +2,7 @@
 
 use super::{Lnd, Network, PERMISSIONS, Peer, TIMEOUT, proxy, rpc, wait_until};
 use mux_proto::mux::v1::Settings;
+use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::{CommandOutput, until};
 use serde_json::json;
 use std::net::SocketAddr;
@@ -86,12 +87,42 @@ impl Network {
         tokio::join!(until("the peer has lost its connection", TIMEOUT, is_down), disconnect).0.unwrap();
     }
 
-    /// Kills the first front node, and starts it again.
-    pub(super) async fn restart_front(&mut self) {
+    pub async fn stop_front(&mut self) {
+        match self.cln_fronts.first_mut() {
+            Some(cln) => cln.stop().await,
+            None => self.fronts[0].stop().await,
+        }
+    }
+
+    /// Kills the first front node if it runs, and starts it again.
+    pub async fn start_front(&mut self) {
         match self.cln_fronts.first_mut() {
             Some(cln) => cln.restart().await,
             None => self.fronts[0].restart().await,
         }
+    }
+
+    /// Returns the earliest expiry of this payment's HTLCs in the open channels of the first front node.
+    pub async fn front_htlc_expiry(&self, hash: PaymentHash) -> Option<u32> {
+        let Some(cln) = self.cln_fronts.first() else { return self.fronts[0].htlc_expiry(hash).await };
+        let channels = cln.client.channels().await;
+        let open = channels.iter().filter(|channel| channel["state"] == "CHANNELD_NORMAL");
+        let htlcs = open.flat_map(|channel| channel["htlcs"].as_array().unwrap());
+        let ours = htlcs.filter(|htlc| htlc["payment_hash"] == hash.to_string());
+        ours.map(|htlc| u32::try_from(htlc["expiry"].as_u64().unwrap()).unwrap()).min()
+    }
+
+    /// Returns whether a peer of the first front node is connected.
+    pub async fn has_front_peer(&self) -> bool {
+        match self.cln_fronts.first() {
+            Some(cln) => cln.client.channels().await.iter().any(|channel| channel["peer_connected"] == true),
+            None => self.fronts[0].channels().await.iter().any(|channel| channel.active),
+        }
+    }
+
+    /// Kills the first front node, starts it again, and waits until the cluster uses it.
+    pub async fn restart_front(&mut self) {
+        self.start_front().await;
         proxy::wait_attached(&self.proxies[0]).await;
         self.wait_ready().await;
     }

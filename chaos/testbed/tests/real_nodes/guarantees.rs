@@ -4,20 +4,13 @@ use super::{Backend, HoldInvoice, Network, PAYER, PERMISSIONS, Payee};
 use crate::holds::assert_collected;
 use serde_json::json;
 
-/// Asserts that there is one warning for the release whose interceptor a peer can stop, and otherwise none.
-async fn assert_only_the_version(network: &Network, warnings: &serde_json::Value) {
-    let is_stoppable = network.fronts[0].info().await.version.starts_with("0.20.2-");
-    assert_eq!(warnings.as_array().unwrap().len(), usize::from(is_stoppable), "{warnings}");
-    assert_eq!(warnings.to_string().contains("A peer can stop the interceptor at alice"), is_stoppable);
-}
-
-scenario!(lnd: two_of_three_initial_members_collect_a_hold_invoice_after_a_force_close);
+scenario!(lnd_holds: two_of_three_initial_members_collect_a_hold_invoice_after_a_force_close);
 async fn two_of_three_initial_members_collect_a_hold_invoice_after_a_force_close(backend: Backend) {
-    let network = Network::with_absent_replicas(backend, 1, (&["payer"], PAYER), (&["alice"], &[])).await;
+    let network = Network::with_cluster(backend, (1, None), (&["payer"], PAYER), (&["alice"], &[])).await;
     let network = Network::connect(network, true).await;
     let status = network.muxcli("status").await;
     assert_eq!(status["members"][2]["reachable"], json!(false), "{status}");
-    assert_only_the_version(&network, &status["disabled_guarantees"]).await;
+    assert_eq!(status["disabled_guarantees"], json!([]));
 
     let held = HoldInvoice::accepted(&network, Payee::Cluster, 0, 1).await;
     network.payers[0].force_close().await;
@@ -30,10 +23,10 @@ async fn two_of_three_initial_members_collect_a_hold_invoice_after_a_force_close
     network.end().await;
 }
 
-scenario!(lnd: a_macaroon_without_the_replicas_own_permissions_is_reported);
+scenario!(lnd_holds: a_macaroon_without_the_replicas_own_permissions_is_reported);
 async fn a_macaroon_without_the_replicas_own_permissions_is_reported(backend: Backend) {
     let mut network = Network::start(backend, &["payer"], &["alice"], true).await;
-    assert_only_the_version(&network, &network.muxcli("invoice hold 400sat").await["warnings"]).await;
+    assert_eq!(network.muxcli("invoice hold 400sat").await["warnings"], json!([]));
 
     network.step(
         "the replicas restart with a macaroon that, like the proxy's, cannot close channels or read blocks",

@@ -57,7 +57,10 @@ impl HoldInvoice {
         };
         let added: AddHoldInvoiceResp = match payee {
             Payee::Cluster => {
-                network.clients()[0].holds.add_hold_invoice(request).await.unwrap().into_inner()
+                // The cluster learns of a new node's release with a link report.
+                let add =
+                    || async { network.clients()[0].holds.add_hold_invoice(request.clone()).await.ok() };
+                wait_until("a node carries hold invoices", add).await.into_inner()
             }
             Payee::Lnd => {
                 let request = AddHoldInvoiceRequest { cltv_expiry: LND_CLTV_DELTA, ..request };
@@ -209,10 +212,10 @@ impl Network {
         panic!("payment {hash} is still in flight after {CLAIM_BLOCKS} blocks");
     }
 
-    /// Mines until 38 blocks before `expiry`, when the protective force-close is due. Returns whether it happened.
+    /// Mines until the protective force-close is due: 38 blocks before `expiry`, or 17 on Core Lightning. Returns whether it happened.
     pub async fn mine_to_force_close(&self, hash: PaymentHash, expiry: u32) -> bool {
-        self.mine_to(expiry - 38).await;
-        let is_closing = || async { self.fronts[0].htlc_expiry(hash).await.is_none().then_some(()) };
+        self.mine_to(expiry - if self.backend.is_cln() { 17 } else { 38 }).await;
+        let is_closing = || async { self.front_htlc_expiry(hash).await.is_none().then_some(()) };
         until("the channel is force-closed", TIMEOUT / 3, is_closing).await.is_ok()
     }
 }

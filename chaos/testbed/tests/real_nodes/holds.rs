@@ -1,7 +1,7 @@
 //! Tests that the cluster receives the money for an accepted hold invoice whatever the payer does, just as LND does for
 //! its own.
 //!
-//! For comparison, the tests also pay a hold invoice of the front node itself, whose payer behaves in the same way.
+//! For comparison, the tests also pay a hold invoice of an LND front node itself, whose payer behaves in the same way.
 //! That payer has a separate channel, so that a force-close by LND cannot save the cluster's HTLCs.
 
 use crate::network::{Backend, HELD_MSAT, HoldInvoice, Network, Payee, SendPayment, TIMEOUT, wait_until};
@@ -15,11 +15,11 @@ use mux_testbed::cluster::until;
 pub(crate) const PAYER: usize = 0;
 pub(crate) const REFERENCE_PAYER: usize = 1;
 
-/// One accepted invoice of the cluster, and one of LND.
+/// One accepted invoice of the cluster, and one of the front node if it is an LND.
 pub(crate) struct HoldInvoicePair {
     pub(crate) network: Network,
     pub(crate) ours: HoldInvoice,
-    pub(crate) reference: HoldInvoice,
+    pub(crate) reference: Option<HoldInvoice>,
     /// The actual expiry height of all HTLCs.
     pub(crate) expiry: u32,
 }
@@ -32,9 +32,13 @@ impl HoldInvoicePair {
     pub(crate) async fn start(backend: Backend, parts: u64) -> Self {
         let network = network(backend).await;
         let ours = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, parts).await;
-        let reference = HoldInvoice::accepted(&network, Payee::Lnd, REFERENCE_PAYER, parts).await;
-        let expiry = network.fronts[0].htlc_expiry(ours.hash).await.unwrap();
-        assert_eq!(network.fronts[0].htlc_expiry(reference.hash).await, Some(expiry));
+        let expiry = network.front_htlc_expiry(ours.hash).await.unwrap();
+        let mut reference = None;
+        if !backend.is_cln() {
+            let held = HoldInvoice::accepted(&network, Payee::Lnd, REFERENCE_PAYER, parts).await;
+            assert_eq!(network.front_htlc_expiry(held.hash).await, Some(expiry));
+            reference = Some(held);
+        }
         Self { network, ours, reference, expiry }
     }
 
@@ -43,7 +47,7 @@ impl HoldInvoicePair {
             payer.stop().await;
         }
         wait_until("the channels are inactive", || async {
-            self.network.fronts[0].channels().await.iter().all(|channel| !channel.active).then_some(())
+            (!self.network.has_front_peer().await).then_some(())
         })
         .await;
     }
@@ -54,13 +58,19 @@ impl HoldInvoicePair {
         }
     }
 
+    /// Returns the invoices with their payers.
+    pub(crate) fn invoices(&self) -> Vec<(usize, &HoldInvoice)> {
+        self.reference.iter().map(|held| (REFERENCE_PAYER, held)).chain([(PAYER, &self.ours)]).collect()
+    }
+
     pub(crate) async fn settle(&self) {
-        self.reference.settle(&self.network).await;
-        self.ours.settle(&self.network).await;
+        for (_, held) in self.invoices() {
+            held.settle(&self.network).await;
+        }
     }
 
     pub(crate) async fn assert_both_collected(self) {
-        assert_collected(&self.network, &[(REFERENCE_PAYER, &self.reference), (PAYER, &self.ours)]).await;
+        assert_collected(&self.network, &self.invoices()).await;
         self.network.end().await;
     }
 }
@@ -77,7 +87,7 @@ pub(crate) async fn assert_collected(network: &Network, invoices: &[(usize, &Hol
     }
 }
 
-scenario!(lnd: a_hold_invoice_is_collected_if_the_payer_force_closes_before_the_settle);
+scenario!(holds: a_hold_invoice_is_collected_if_the_payer_force_closes_before_the_settle);
 async fn a_hold_invoice_is_collected_if_the_payer_force_closes_before_the_settle(backend: Backend) {
     let test = HoldInvoicePair::start(backend, 1).await;
     for payer in &test.network.payers {
@@ -89,7 +99,74 @@ async fn a_hold_invoice_is_collected_if_the_payer_force_closes_before_the_settle
     test.assert_both_collected().await;
 }
 
-scenario!(lnd: a_two_part_hold_invoice_is_collected_if_the_payer_is_offline_at_the_settle);
+scenario!(holds: a_hold_invoice_is_collected_if_the_payer_force_closes_and_everything_restarts_before_the_settle);
+async fn a_hold_invoice_is_collected_if_the_payer_force_closes_and_everything_restarts_before_the_settle(
+    backend: Backend,
+) {
+    let mut test = HoldInvoicePair::start(backend, 2).await;
+    for payer in &test.network.payers {
+        payer.force_close().await;
+    }
+    test.network.mine(8).await;
+    test.ours.wait_on_chain(&test.network).await;
+    test.network.cluster.kill_replicas().await.unwrap();
+    test.network.proxies[0].kill_all().await.unwrap();
+    test.network.start_front().await;
+    // Core Lightning forgets a channel 100 blocks after its last output is resolved.
+    test.network.mine(105).await;
+    test.network.proxies[0].restart().await.unwrap();
+    test.network.cluster.start_replicas().unwrap();
+    test.network.wait_ready().await;
+    test.settle().await;
+    test.assert_both_collected().await;
+}
+
+scenario!(holds: a_hold_invoice_is_settled_long_before_the_csv_delay_if_the_payer_takes_the_preimage_and_dies);
+/// The settle reaches the channel's link, so LND 0.22 stores the preimage and does not deliver the HTLC from the chain.
+async fn a_hold_invoice_is_settled_long_before_the_csv_delay_if_the_payer_takes_the_preimage_and_dies(
+    backend: Backend,
+) {
+    let mut network = Network::start(backend, &["payer"], &["alice"], true).await;
+    let held = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, 1).await;
+    let expiry = network.front_htlc_expiry(held.hash).await.unwrap();
+    network.payers[PAYER].process.pause().unwrap();
+    held.settle(&network).await;
+    network.payers[PAYER].stop().await;
+    assert!(network.mine_to_force_close(held.hash, expiry).await);
+    let is_settled = || async {
+        let invoice = network.clients()[0].invoice(held.hash).await.ok()??;
+        (invoice.state() == InvoiceState::Settled).then_some(invoice)
+    };
+    let mut settled = None;
+    while settled.is_none() && network.chain.height().await.unwrap() < expiry.into() {
+        network.mine(1).await;
+        settled = until("the invoice is settled", TIMEOUT / 20, is_settled).await.ok();
+    }
+    assert_eq!(settled.expect("the invoice is not settled at the expiry").amount_received_msat, HELD_MSAT);
+    network.end().await;
+}
+
+scenario!([lnd_0_21_bbolt]: an_lnd_0_21_finishes_an_accepted_hold_invoice_and_gets_no_new_one);
+async fn an_lnd_0_21_finishes_an_accepted_hold_invoice_and_gets_no_new_one(backend: Backend) {
+    let mut network = Network::start_at_level(backend, 14).await;
+    let held = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, 1).await;
+    network.cluster.kill_replicas().await.unwrap();
+    network.cluster.replicas.iter_mut().for_each(|replica| replica.start_as.level_hold = None);
+    network.cluster.start_replicas().unwrap();
+    wait_until("new hold invoices are refused", || async {
+        let output = network.cluster.muxcli(0, &["invoice", "hold", "1sat"]).await.ok()?;
+        output.err.contains("upgrade one to LND 0.22").then_some(())
+    })
+    .await;
+    network.payers[PAYER].force_close().await;
+    network.mine(8).await;
+    held.wait_on_chain(&network).await;
+    held.settle(&network).await;
+    assert_collected(&network, &[(PAYER, &held)]).await;
+    network.end().await;
+}
+
+scenario!(holds: a_two_part_hold_invoice_is_collected_if_the_payer_is_offline_at_the_settle);
 async fn a_two_part_hold_invoice_is_collected_if_the_payer_is_offline_at_the_settle(backend: Backend) {
     let mut test = HoldInvoicePair::start(backend, 2).await;
     test.stop_payers().await;
@@ -99,21 +176,28 @@ async fn a_two_part_hold_invoice_is_collected_if_the_payer_is_offline_at_the_set
     test.assert_both_collected().await;
 }
 
-scenario!(lnd: a_hold_invoice_is_collected_if_the_front_node_restarts_and_the_payer_returns_near_expiry);
+scenario!(holds: a_hold_invoice_is_collected_if_the_front_node_restarts_and_the_payer_returns_near_expiry);
 async fn a_hold_invoice_is_collected_if_the_front_node_restarts_and_the_payer_returns_near_expiry(
     backend: Backend,
 ) {
     let mut test = HoldInvoicePair::start(backend, 1).await;
     test.stop_payers().await;
     test.settle().await;
-    test.network.fronts[0].restart().await;
+    test.network.start_front().await;
+    if backend.is_cln() {
+        // Core Lightning has not closed the channel yet, and does not fail the HTLC when the peer reconnects.
+        test.network.mine_to(test.expiry - 18).await;
+        test.restart_payers().await;
+        return test.assert_both_collected().await;
+    }
     let is_closed = test.network.mine_to_force_close(test.ours.hash, test.expiry).await;
     let fee_budget =
         until("a fee bump", TIMEOUT, || test.network.fronts[0].fee_budget_sat(test.expiry)).await;
     test.network.mine_to(test.expiry - 21).await;
     test.restart_payers().await;
-    let reference = || test.network.payers[REFERENCE_PAYER].has_paid(test.reference.hash);
-    wait_until("the payers have reconnected", reference).await;
+    let reference = test.reference.as_ref().unwrap().hash;
+    wait_until("the payers have reconnected", || test.network.payers[REFERENCE_PAYER].has_paid(reference))
+        .await;
     test.assert_both_collected().await;
     assert!(is_closed, "the protective force-close came late");
     assert!(
@@ -122,7 +206,7 @@ async fn a_hold_invoice_is_collected_if_the_front_node_restarts_and_the_payer_re
     );
 }
 
-scenario!(lnd: a_hold_invoice_can_be_settled_13_blocks_before_its_reported_expiry_but_not_later);
+scenario!(holds: a_hold_invoice_can_be_settled_13_blocks_before_its_reported_expiry_but_not_later);
 async fn a_hold_invoice_can_be_settled_13_blocks_before_its_reported_expiry_but_not_later(backend: Backend) {
     let network = network(backend).await;
     let in_time = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, 1).await;
@@ -145,12 +229,10 @@ async fn a_hold_invoice_can_be_settled_13_blocks_before_its_reported_expiry_but_
     network.end().await;
 }
 
-scenario!(lnd: a_hold_invoice_is_collected_by_force_close_if_a_restarted_lnd_does_not_replay_it);
-/// After a restart, LND renumbers the unanswered HTLCs of a forwarding package. It does not replay an HTLC whose new
-/// index belonged to a payment to the node's own invoice (`processRemoteAdds` in htlcswitch/link.go).
-async fn a_hold_invoice_is_collected_by_force_close_if_a_restarted_lnd_does_not_replay_it(backend: Backend) {
+scenario!(lnd_holds: a_restarted_lnd_replays_the_held_htlcs_of_a_partly_answered_forwarding_package);
+/// LND before 0.21.7 renumbered such HTLCs, and never replayed some of them.
+async fn a_restarted_lnd_replays_the_held_htlcs_of_a_partly_answered_forwarding_package(backend: Backend) {
     let mut network = network(backend).await;
-    let reference = HoldInvoice::accepted(&network, Payee::Lnd, REFERENCE_PAYER, 1).await;
     let ours =
         [HoldInvoice::add(&network, Payee::Cluster).await, HoldInvoice::add(&network, Payee::Cluster).await];
     let mut requests = Vec::new();
@@ -176,19 +258,9 @@ async fn a_hold_invoice_is_collected_by_force_close_if_a_restarted_lnd_does_not_
     network.wait_channels().await;
     network.wait_ready().await;
 
-    for held in [&reference, &ours[0], &ours[1]] {
-        held.settle(&network).await;
-    }
-    // The cluster answers this new payment only after all replayed HTLCs.
-    let after = crate::network::invoice(&network.clients()).await;
-    network.pay_over(network.channel_to(0).await, &after).await;
-    network.wait_state(after.hash[..].try_into().unwrap(), InvoiceState::Settled).await;
-    let mut stuck = None;
     for held in &ours {
-        stuck = network.fronts[0].htlc_expiry(held.hash).await.map(|expiry| (held.hash, expiry)).or(stuck);
+        held.settle(&network).await;
+        held.wait(&network, Settled).await;
     }
-    let (hash, expiry) = stuck.expect("this LND replayed every HTLC, so the test does not apply to it");
-    assert!(network.mine_to_force_close(hash, expiry).await);
-    assert_collected(&network, &[(REFERENCE_PAYER, &reference), (PAYER, &ours[0]), (PAYER, &ours[1])]).await;
     network.end().await;
 }

@@ -85,13 +85,14 @@ async fn payments_settle_through_both_lnd_and_cln_front_nodes(backend: Backend) 
     };
     wait_until("the block's time is reported", is_reported).await;
 
-    net.network.step("a hold invoice names only the LND front node");
-    let request =
-        AddInvoiceRequest { amount_msat: 1_000, payment_hash: vec![7; 32].into(), ..Default::default() };
-    let hold = net.network.clients()[0].add_invoice(request).await.unwrap().payment_request;
-    let hints = hold.parse::<lightning_invoice::Bolt11Invoice>().unwrap().route_hints();
-    let named: Vec<_> = hints.iter().map(|hint| hint.0.last().unwrap().src_node_id.to_string()).collect();
-    assert_eq!(named, [&*net.network.fronts[0].pubkey]);
+    net.network.step("a hold invoice names both front nodes");
+    let names_both = || async {
+        let payment_hash = rand::random::<[u8; 32]>().to_vec().into();
+        let request = AddInvoiceRequest { amount_msat: 1_000, payment_hash, ..Default::default() };
+        let hold = net.network.clients()[0].add_invoice(request).await.unwrap().payment_request;
+        (hold.parse::<lightning_invoice::Bolt11Invoice>().unwrap().route_hints().len() == 2).then_some(())
+    };
+    wait_until("the cluster knows both releases", names_both).await;
 
     net.network.step("an LND payer and a CLN payer each pay in parts across both front nodes");
     let (by_lnd, by_cln) = (net.invoice(CAPACITY * 9 / 8).await, net.invoice(CAPACITY * 9 / 8).await);
@@ -143,16 +144,14 @@ async fn held_htlcs_survive_crashes_and_a_force_close_is_claimed_on_chain(backen
 
     net.network.step("lightningd is killed while it holds HTLCs");
     net.carol.restart().await;
-    net.network.step("the plugin's worker is killed, which stops lightningd");
-    kill(net.carol.plugin_pids()[1]);
+    net.network.step("the plugin is killed, which stops lightningd");
+    kill(net.carol.plugin_pid());
     net.carol.process.ended(TIMEOUT).await.unwrap();
     net.carol.restart().await;
     net.network.step("lightningd is stopped");
     let _ = net.carol.client.try_call("stop", json!({})).await;
     net.carol.process.ended(TIMEOUT).await.unwrap();
     net.carol.restart().await;
-    net.network.step("the plugin's parent is killed, and the worker carries on");
-    kill(net.carol.plugin_pids()[0]);
     net.wait_channels().await;
     net.wait_ready().await;
     client.cancel(hash_of(&cancelled), &cancelled.payment_request).await.unwrap();

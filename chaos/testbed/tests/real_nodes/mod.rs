@@ -125,6 +125,13 @@ impl Network {
         Self::connect(network, is_proxied).await
     }
 
+    /// Starts a payer and a front node with a proxy, and replicas that hold the feature level.
+    pub async fn start_at_level(backend: Backend, level: u16) -> Self {
+        let network =
+            Self::with_cluster(backend, (0, Some(level)), (&["payer"], PAYER), (&["alice"], &[])).await;
+        Self::connect(network, true).await
+    }
+
     /// Starts a payer with a zero-conf channel to an LND front node that has a proxy.
     pub async fn with_zero_conf_channel(backend: Backend) -> Self {
         let mut network = Box::pin(Self::open_zero_conf_channel(backend, &[])).await;
@@ -171,12 +178,12 @@ impl Network {
         payers: (&[&'static str], &[&str]),
         fronts: (&[&'static str], &[&str]),
     ) -> Self {
-        Self::with_absent_replicas(backend, 0, payers, fronts).await
+        Self::with_cluster(backend, (0, None), payers, fronts).await
     }
 
-    async fn with_absent_replicas(
+    async fn with_cluster(
         backend: Backend,
-        absent_replicas: u16,
+        (absent_replicas, level_hold): (u16, Option<u16>),
         (payers, payer_flags): (&[&'static str], &[&str]),
         (fronts, front_flags): (&[&'static str], &[&str]),
     ) -> Self {
@@ -215,6 +222,7 @@ impl Network {
         let options = ClusterOptions {
             lnds: 0,
             absent_replicas,
+            start_as: mux_testbed::cluster::StartOptions { level_hold, ..Default::default() },
             dir: Some(dir.0.path().join("mux")),
             settings: vec![
                 ("cluster.network".to_owned(), format!("{:?}", backend.network)),
@@ -272,7 +280,7 @@ impl Network {
         for lnd in self.fronts.iter().chain(&self.payers).filter(|lnd| !lnd.is_stopped) {
             lnd.follow(&self.chain).await.unwrap();
         }
-        for cln in &self.cln_fronts {
+        for cln in self.cln_fronts.iter().filter(|cln| !cln.is_stopped) {
             cln.follow(&self.chain).await;
         }
     }
@@ -308,7 +316,7 @@ impl Network {
 
     /// Publishes the funding transaction of another channel from this payer to the first front node.
     pub async fn begin_opening(&self, payer: usize) {
-        let open = rpc::OpenChannel::to(&self.fronts[0].pubkey, CAPACITY / 2);
+        let open = rpc::OpenChannel::to(&self.front(0).pubkey, CAPACITY / 2);
         self.publish(&self.payers[payer], "/lnrpc.Lightning/OpenChannelSync", &open).await;
     }
 

@@ -13,7 +13,6 @@ mod terms;
 mod transport;
 
 use super::Backend;
-use super::backend::LND_0_21;
 use mux_proto::mux::v1::{CheckOfferPathsRequest, CheckOfferPathsResponse, CreateOfferRequest};
 use setup::OfferNetwork;
 pub(super) use setup::RELAY_ALL;
@@ -46,7 +45,7 @@ async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
     net.end().await;
 }
 
-scenario!([cln_26_12]: the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed);
+scenario!(cln: the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed);
 async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: Backend) {
     let mut net = OfferNetwork::start(backend).await;
     net.add_private_cln(backend).await;
@@ -59,27 +58,6 @@ async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: 
         faults::refuse_a_payment(&net, &offer, front).await;
     }
     faults::claim_on_chain(&mut net, &offer, "carol").await;
-    net.end().await;
-}
-
-scenario!([cln_26_06]: a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_path);
-async fn a_cln_that_cannot_hold_blinded_htlcs_is_reported_and_gets_no_payment_path(backend: Backend) {
-    let net = OfferNetwork::start(backend).await;
-    let offer = net.open_offer(&["alice"]).await;
-    let checked = net.admins[0].call("/mux.v1.OfferService/CheckOfferPaths", CheckOfferPathsRequest {}).await;
-    let CheckOfferPathsResponse { paths, .. } = checked.unwrap();
-    assert!(
-        paths.iter().any(|path| path.alias == "carol" && path.warnings.concat().contains("26.04")),
-        "{paths:?}"
-    );
-    net.network.wait_output("status", |status| status.to_string().contains("26.04")).await;
-    for customer in &net.customers() {
-        let invoice = net.buy(customer, &offer, receiving::USUAL).await;
-        assert!(
-            invoice.htlcs.iter().all(|htlc| hex::encode(&htlc.front_node) == net.front("alice").pubkey),
-            "{invoice:?}"
-        );
-    }
     net.end().await;
 }
 
@@ -101,8 +79,7 @@ async fn cln_and_lnd_pay_an_offer_through_a_node_with_an_inbound_discount(backen
 scenario!(lnd: an_lnd_without_onion_messages_is_reported_and_still_receives_and_pays);
 async fn an_lnd_without_onion_messages_is_reported_and_still_receives_and_pays(backend: Backend) {
     let mut net = OfferNetwork::start(backend).await;
-    let is_too_old = backend.release == LND_0_21;
-    assert_alice_needs(&net, if is_too_old { "0.21" } else { "onion-msg-relay-all" }).await;
+    assert_alice_needs(&net, "onion-msg-relay-all").await;
     let offer = net.open_offer(&[]).await;
     assert_eq!(offer.paths.iter().map(|path| &*path.alias).collect::<Vec<_>>(), ["bob"]);
     let before_msat = net.fronts_balance_msat().await;
@@ -110,17 +87,15 @@ async fn an_lnd_without_onion_messages_is_reported_and_still_receives_and_pays(b
     receiving::in_parts(&net, &offer).await;
     receiving::check_books(&net, before_msat).await;
     paying::each_receiver(&net).await;
-    if !is_too_old {
-        net.network.step("alice restarts with the missing flag");
-        net.network.fronts[0].restart_with(vec![RELAY_ALL.to_owned()]).await;
-        net.wait_front_nodes().await;
-        net.wait_for("alice carries messages", async || {
-            let problem = problem_of_alice(&net).await;
-            problem.is_empty().then_some(()).ok_or(problem)
-        })
-        .await;
-        receiving::through_one_node(&net, &net.open_offer(&["alice"]).await, "alice").await;
-    }
+    net.network.step("alice restarts with the missing flag");
+    net.network.fronts[0].restart_with(vec![RELAY_ALL.to_owned()]).await;
+    net.wait_front_nodes().await;
+    net.wait_for("alice carries messages", async || {
+        let problem = problem_of_alice(&net).await;
+        problem.is_empty().then_some(()).ok_or(problem)
+    })
+    .await;
+    receiving::through_one_node(&net, &net.open_offer(&["alice"]).await, "alice").await;
     paying::after_a_failed_path(&net).await;
     faults::claim_on_chain(&mut net, &offer, "alice").await;
     net.end().await;

@@ -56,7 +56,7 @@ pub(crate) async fn protective_force_close(network: &mut Network) -> (HoldInvoic
     (held, htlc)
 }
 
-scenario!(lnd: the_payers_timeout_spend_is_not_a_payment);
+scenario!(lnd_holds: the_payers_timeout_spend_is_not_a_payment);
 async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
     let mut network = network(backend).await;
     let (held, htlc) = decided(&mut network).await;
@@ -93,12 +93,12 @@ async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
     network.end().await;
 }
 
-scenario!(lnd: restarted_replicas_prove_a_claim_before_its_csv_delay_ends);
+scenario!(lnd_holds: restarted_replicas_prove_a_claim_before_its_csv_delay_ends);
 async fn restarted_replicas_prove_a_claim_before_its_csv_delay_ends(backend: Backend) {
     Box::pin(prove_after_a_restart(network(backend).await)).await;
 }
 
-scenario!(lnd: restarted_replicas_prove_a_claim_on_a_zero_conf_channel_before_its_csv_delay_ends);
+scenario!(lnd_holds: restarted_replicas_prove_a_claim_on_a_zero_conf_channel_before_its_csv_delay_ends);
 /// The HTLC's circuit key has the channel's alias, which does not refer to the funding output.
 async fn restarted_replicas_prove_a_claim_on_a_zero_conf_channel_before_its_csv_delay_ends(backend: Backend) {
     let network = Box::pin(Network::with_zero_conf_channel(backend)).await;
@@ -116,7 +116,7 @@ async fn prove_after_a_restart(mut network: Network) {
     network.end().await;
 }
 
-scenario!(lnd: a_claim_is_unconfirmed_until_the_macaroon_permits_reading_blocks);
+scenario!(lnd_holds: a_claim_is_unconfirmed_until_the_macaroon_permits_reading_blocks);
 async fn a_claim_is_unconfirmed_until_the_macaroon_permits_reading_blocks(backend: Backend) {
     let mut network = network(backend).await;
     // The permissions that version 0.6.0 required.

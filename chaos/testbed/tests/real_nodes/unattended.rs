@@ -2,7 +2,7 @@
 
 use super::hold_invoice::BLOCK_INTERVAL;
 use super::{AMOUNT_MSAT, Backend, Network, PERMISSIONS, SendPayment, TIMEOUT, invoice, rpc, wait_until};
-use crate::holds::{HoldInvoicePair, PAYER, REFERENCE_PAYER, assert_collected};
+use crate::holds::{HoldInvoicePair, PAYER};
 use mux_proto::lnrpc::ChannelPoint;
 use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::PaymentHash;
@@ -20,7 +20,7 @@ impl HoldInvoicePair {
 
     /// Checks that both payers have paid, before the replicas return and book the payment.
     async fn assert_paid_and_booked(mut self) {
-        for (payer, held) in [(REFERENCE_PAYER, &self.reference), (PAYER, &self.ours)] {
+        for (payer, held) in self.invoices() {
             assert!(self.network.mine_until_resolved(payer, held.hash).await, "payer {payer} was refunded");
         }
         self.network.cluster.start_replicas().unwrap();
@@ -28,11 +28,11 @@ impl HoldInvoicePair {
     }
 }
 
-scenario!(lnd: a_settle_is_collected_off_chain_after_a_power_cut_from_which_no_replica_returns);
+scenario!(holds: a_settle_is_collected_off_chain_after_a_power_cut_from_which_no_replica_returns);
 async fn a_settle_is_collected_off_chain_after_a_power_cut_from_which_no_replica_returns(backend: Backend) {
     let mut test = HoldInvoicePair::settled_without_replicas(backend).await;
     test.network.proxies[0].kill_all().await.unwrap();
-    test.network.fronts[0].restart().await;
+    test.network.start_front().await;
     test.network.proxies[0].restart().await.unwrap();
     test.restart_payers().await;
     wait_until("the payer has paid without a block", || test.network.payers[PAYER].has_paid(test.ours.hash))
@@ -40,7 +40,7 @@ async fn a_settle_is_collected_off_chain_after_a_power_cut_from_which_no_replica
     test.assert_paid_and_booked().await;
 }
 
-scenario!(lnd: a_settle_is_claimed_on_chain_without_replicas_if_the_payer_returns_after_the_expiry);
+scenario!(holds: a_settle_is_claimed_on_chain_without_replicas_if_the_payer_returns_after_the_expiry);
 async fn a_settle_is_claimed_on_chain_without_replicas_if_the_payer_returns_after_the_expiry(
     backend: Backend,
 ) {
@@ -54,8 +54,8 @@ async fn a_settle_is_claimed_on_chain_without_replicas_if_the_payer_returns_afte
     test.assert_paid_and_booked().await;
 }
 
-scenario!(lnd: a_settle_at_the_last_block_is_collected_although_lnd_is_then_down_for_eight_blocks);
-async fn a_settle_at_the_last_block_is_collected_although_lnd_is_then_down_for_eight_blocks(
+scenario!(holds: a_settle_at_the_last_block_is_collected_although_the_node_is_then_down_for_eight_blocks);
+async fn a_settle_at_the_last_block_is_collected_although_the_node_is_then_down_for_eight_blocks(
     backend: Backend,
 ) {
     let mut test = HoldInvoicePair::start(backend, 1).await;
@@ -64,12 +64,11 @@ async fn a_settle_at_the_last_block_is_collected_although_lnd_is_then_down_for_e
     test.network.mine_to(deadline - 1).await;
     test.stop_payers().await;
     test.settle().await;
-    test.network.fronts[0].stop().await;
+    test.network.stop_front().await;
     test.network.mine(8).await;
-    test.network.fronts[0].restart().await;
+    test.network.start_front().await;
     test.restart_payers().await;
-    assert_collected(&test.network, &[(REFERENCE_PAYER, &test.reference), (PAYER, &test.ours)]).await;
-    test.network.end().await;
+    test.assert_both_collected().await;
 }
 
 scenario!(lnd: an_htlc_that_the_proxy_has_failed_back_never_counts_after_a_restart_of_the_proxy);

@@ -450,18 +450,6 @@ groups:
           summary: "{{ $labels.job }}: incomplete payments use their whole share of the HTLC slots on a channel of LND {{ $labels.node }}"
           runbook_url: deploy/runbooks/MuxChannelsUnderPressure.md
 
-      - alert: MuxChannelUnverified
-        expr: |
-          max by (job, namespace, node) (mux_alarm_active{name="MuxChannelUnverified",isolated=""}
-          or mux_alarm_active{name="MuxChannelUnverified"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace, node) (mux_front_node_unverified_channels) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: LND {{ $labels.node }} has a channel that cannot carry hold invoices until LND restarts"
-          runbook_url: deploy/runbooks/MuxChannelUnverified.md
-
       - alert: MuxJournalFailing
         expr: |
           max without (mux_cluster) ((max_over_time(mux_proxy_journal_failing[1m]) == 1)

@@ -138,6 +138,8 @@ spec:
               value: {{ $rollout.allowWithoutSpare | default false | quote }}
             - name: MUXCLI_ALLOW_ZONE_MAJORITY
               value: {{ $rollout.allowZoneMajority | default false | quote }}
+            - name: MUXCLI_ALLOW_OLD_NODES
+              value: {{ $rollout.allowOldNodes | default false | quote }}
           volumeMounts:
             {{- include "mux.client.mounts" . | nindent 12 }}
             - name: former

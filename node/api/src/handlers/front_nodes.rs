@@ -287,10 +287,15 @@ async fn check(
     paying: Option<Macaroon>,
 ) -> anyhow::Result<Vec<String>> {
     let NodeWiring { lnd, met, .. } = &context.wiring;
+    // A node of the cluster must still get a new certificate or macaroon.
+    let is_new = context.read_cluster(|state| state.front_node(&config.node).is_none());
     let dialer = lnd::Dialer::new(config, context.config.network.name(), Arc::clone(lnd), met.clone());
     let checked = async {
         let connected = dialer.connect().await;
-        let (client, _) = connected.map_err(|error| with_address_hints(error.to_string(), access))?;
+        let (client, info) = connected.map_err(|error| with_address_hints(error.to_string(), access))?;
+        if is_new {
+            lnd::NodeRelease::of(&info.version).check().map_err(|error| format!("{error:#}"))?;
+        }
         let Some(payments) = paying.map(|macaroon| client.payments(macaroon)) else { return Ok(()) };
         match payments.track(&PaymentHash([0; 32])).await.err().filter(lnd::is_refusal) {
             Some(status) => Err(format!("it refuses the paying macaroon: {}", status.message())),

@@ -59,9 +59,8 @@ struct NodeSetup {
     /// Whether there is a proxy with a journal that keeps no decisions.
     has_old_proxy: bool,
     proxy_cannot_close: bool,
-    /// Whether the cluster has an offer, and the node is a Core Lightning that must hold no blinded HTLC.
-    is_unfit_for_offers: bool,
-    is_cln: bool,
+    /// Whether the node is enabled, and runs an unsupported release.
+    is_too_old: bool,
     lacks_clock: bool,
     /// Whether the node's route hints have a fee, from which a payer can deduct an inbound discount.
     has_hint_fee: bool,
@@ -78,7 +77,7 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 14] = [
+const NODE_RULES: [NodeRule; 13] = [
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
@@ -98,10 +97,10 @@ const NODE_RULES: [NodeRule; 14] = [
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: true,
-        is_off: |node| node.protection.is_stoppable,
-        summary: "A peer can stop the interceptor at {nodes} with one HTLC, because of a bug in LND 0.20.2 and 0.21.1. \
-                  Settled parts and accepted hold invoices can then be lost there.",
-        remedy: "Upgrade LND to 0.21.2.",
+        is_off: |node| node.is_too_old,
+        summary: "{nodes} runs a version of LND or Core Lightning whose bugs can lose payments or a channel. The cluster does \
+                  not rise to feature level 15 while such a node is enabled.",
+        remedy: "Upgrade LND to 0.22, or to 0.21.7 if you use no hold invoices, and Core Lightning to 26.06.10 or later.",
     },
     NodeRule {
         cause: Cause::Permission,
@@ -184,14 +183,6 @@ const NODE_RULES: [NodeRule; 14] = [
                  uri:/lnrpc.Lightning/AddInvoice.",
     },
     NodeRule {
-        cause: Cause::NodeVersion,
-        affects_hold_invoices: false,
-        is_off: |node| node.is_unfit_for_offers,
-        summary: "Offers cannot be paid through {nodes}: before 26.04, Core Lightning cannot start again if it stops while it \
-                  holds a part of such a payment.",
-        remedy: "Upgrade Core Lightning to 26.04 or later. Until then, use mux-cln-plugin 0.10.0 or later, which holds none.",
-    },
-    NodeRule {
         cause: Cause::NoFence,
         affects_hold_invoices: false,
         is_off: |node| node.lacks_fence,
@@ -204,11 +195,10 @@ const NODE_RULES: [NodeRule; 14] = [
 fn of_nodes(replica: ReplicaId, nodes: &[NodeSetup]) -> impl Iterator<Item = DisabledGuarantee> {
     NODE_RULES.iter().filter_map(move |rule| {
         let affected = nodes.iter().filter(|node| (rule.is_off)(node));
-        let aliases: Vec<_> = affected.clone().map(|node| node.alias.as_str()).collect();
+        let aliases: Vec<_> = affected.map(|node| node.alias.as_str()).collect();
         (!aliases.is_empty()).then(|| DisabledGuarantee {
             cause: rule.cause,
-            // Core Lightning carries no hold invoices.
-            affects_hold_invoices: rule.affects_hold_invoices && affected.clone().any(|node| !node.is_cln),
+            affects_hold_invoices: rule.affects_hold_invoices,
             summary: rule
                 .summary
                 .replace("{replica}", &replica.to_string())
@@ -269,11 +259,11 @@ impl Context {
                 lacks_journal,
                 lacks_fence,
                 has_old_proxy: fence.is_some_and(|status| status.log.is_some() && !status.keeps_decisions),
-                is_unfit_for_offers: is_cln
-                    && view.refuses_blinded
-                    && self.read_cluster(|state| state.offers().next().is_some()),
+                is_too_old: view.release.is_some_and(|release| !release.is_supported())
+                    && self.read_cluster(|state| {
+                        state.active_front_nodes().any(|front| front.node == view.node)
+                    }),
                 proxy_cannot_close: fence.is_some_and(|status| status.cannot_close),
-                is_cln,
                 lacks_clock,
                 has_hint_fee: policy.is_some_and(|policy| policy.fee_base_msat > 0 || policy.fee_ppm > 0),
                 protection,
@@ -353,16 +343,6 @@ mod tests {
         assert_eq!([1, 6, 7].map(affects), [Some(true); 3]);
         assert_eq!([8, 9, 13].map(affects), [Some(false); 3]);
         assert_eq!(affects(14), None);
-    }
-
-    #[test]
-    fn a_missing_journal_affects_hold_invoices_only_at_lnd() {
-        for is_cln in [false, true] {
-            let nodes = [NodeSetup { lacks_journal: true, is_cln, ..NodeSetup::default() }];
-            let found: Vec<_> =
-                of_nodes(1, &nodes).map(|off| (off.cause, off.affects_hold_invoices)).collect();
-            assert_eq!(found, [(Cause::NoJournal, !is_cln)]);
-        }
     }
 
     #[test]

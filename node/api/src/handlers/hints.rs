@@ -21,6 +21,7 @@ use super::error::ApiError;
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
+use muxd_front_node::NodeKind;
 use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, excessive_fee_warning, select_hints};
 use muxd_replica::link::{LinkStatus, NodeFacts, Reach};
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +86,9 @@ pub(super) fn choose(
     choose_among(state.active_front_nodes().collect(), state, facts, amount, count, turn)
 }
 
-/// Selects like [`choose`], but only among the nodes that can carry a hold invoice.
+/// Selects like [`choose`], but only among the nodes that carry hold invoices.
+///
+/// Before the state records that, an LND of any release can serve as the last resort, through its verified channels.
 pub(super) fn choose_for_hold(
     state: &State,
     facts: &FactsByNode,
@@ -93,14 +96,19 @@ pub(super) fn choose_for_hold(
     count: usize,
     turn: usize,
 ) -> Result<HintSelection, ApiError> {
-    let carries_holds = |front: &&FrontNode| {
-        facts.get(&front.node).and_then(|known| known.kind).is_none_or(|kind| kind.properties().carries_holds)
-    };
-    let (usable, others): (Vec<_>, Vec<_>) = state.active_front_nodes().partition(carries_holds);
-    if usable.is_empty() && !others.is_empty() {
+    let with =
+        |wanted| state.active_front_nodes().filter(move |front| state.carries_holds(&front.node) == wanted);
+    let is_cln =
+        |front: &&FrontNode| facts.get(&front.node).is_some_and(|known| known.kind == Some(NodeKind::Cln));
+    let (new, last_resort): (Vec<_>, Vec<_>) = with(None)
+        .filter(|front| !is_cln(front))
+        .partition(|front| facts.get(&front.node).is_some_and(|known| known.carries_holds));
+    let usable: Vec<_> = with(Some(true)).chain(new).collect();
+    let usable = if usable.is_empty() { last_resort } else { usable };
+    if usable.is_empty() && state.active_front_nodes().next().is_some() {
         return Err(ApiError::Precondition(
-            "a hold invoice needs an LND front node, because Core Lightning can lose a held payment when it restarts: \
-             add or enable one (docs/core-lightning.md)"
+            "no enabled front node carries hold invoices, because a payer could take the payment back: upgrade one to \
+             LND 0.22, or to Core Lightning 26.06.10 in a cluster of feature level 15 (docs/hold-invoices.md)"
                 .into(),
         ));
     }
@@ -211,7 +219,6 @@ mod tests {
     use mux_raft::machine::RequestId;
     use mux_raft::machine::command::{ChainTip, Command};
     use mux_raft::machine::model::{FrontNodePolicy, INTERRUPTION_MS};
-    use muxd_front_node::NodeKind;
 
     /// Returns a cluster with two healthy front nodes, `n1` and `n2`.
     fn cluster() -> LocalConsensus {
@@ -308,17 +315,29 @@ mod tests {
     }
 
     #[test]
-    fn the_route_hints_of_a_hold_invoice_exclude_core_lightning_nodes() {
-        let named = |clns: &[u8]| {
-            let cln = |number: &u8| {
-                (NodePubkey([*number; 33]), NodeFacts { kind: Some(NodeKind::Cln), ..NodeFacts::default() })
-            };
-            let facts = clns.iter().map(cln).collect();
-            let chosen = cluster().state().read(|state| choose_for_hold(state, &facts, Msat(1_000), 3, 0));
+    fn a_hold_invoice_names_the_nodes_that_carry_it_and_an_old_lnd_only_before_that_is_recorded() {
+        let named = |nodes: [(NodeKind, bool); 2], is_recorded: bool| {
+            let (consensus, mut facts) = (cluster(), FactsByNode::new());
+            consensus.commit(Command::raise_feature_level(), None);
+            for (number, (kind, carries_holds)) in (1..).zip(nodes) {
+                let node = NodePubkey([number; 33]);
+                facts.insert(node, NodeFacts { kind: Some(kind), carries_holds, ..NodeFacts::default() });
+                let mut extension = mux_raft::machine::extension::CommandExtension::default();
+                extension.carries_holds = is_recorded.then_some(carries_holds);
+                let report =
+                    Command::LinkReport { node, session: 1, tip: None, inactive_channels: Vec::new() };
+                consensus.commit(report.with_extension(extension), None);
+            }
+            let chosen = consensus.state().read(|state| choose_for_hold(state, &facts, Msat(1_000), 3, 0));
             chosen.map(|chosen| chosen.hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>())
         };
-        assert_eq!(named(&[1]).unwrap(), [2]);
-        assert!(named(&[1, 2]).unwrap_err().to_string().contains("needs an LND front node"));
+        let (lnd, old_lnd, cln, old_cln) =
+            ((NodeKind::Lnd, true), (NodeKind::Lnd, false), (NodeKind::Cln, true), (NodeKind::Cln, false));
+        assert_eq!(named([old_lnd, cln], true).unwrap(), [2]);
+        assert_eq!(named([lnd, old_cln], true).unwrap(), [1]);
+        assert!(named([old_lnd, old_cln], true).unwrap_err().to_string().contains("upgrade one to LND 0.22"));
+        assert_eq!(named([old_lnd, lnd], false).unwrap(), [2]);
+        assert_eq!(named([old_lnd, cln], false).unwrap(), [1]);
     }
 
     #[test]

@@ -5,8 +5,10 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::member;
 use super::output::{self, json, note};
-use super::rollout::{Rollout, RolloutArgs, check_feature_level};
-use mux_proto::mux::v1::{GetStatusRequest, GetStatusResponse, WantMembersRequest, WantMembersResponse};
+use super::rollout::{Rollout, RolloutArgs, check_feature_level, check_front_nodes};
+use mux_proto::mux::v1::{
+    GetOverviewRequest, GetStatusRequest, GetStatusResponse, WantMembersRequest, WantMembersResponse,
+};
 use mux_raft::types::ReplicaId;
 use muxd_common::input::mask;
 use muxd_replica::config::{Config, id_of_key};
@@ -130,8 +132,14 @@ async fn check_rollout(
     let options = &args.rollout;
     let Some(statefulset) = &options.statefulset else { return Ok(false) };
     let status = client.cluster().get_status(client.request(GetStatusRequest {})).await;
-    check_feature_level(status.map_err(Failure::of_read)?.get_ref().feature_level)
-        .map_err(Failure::refused)?;
+    let status = status.map_err(Failure::of_read)?.into_inner();
+    check_feature_level(status.feature_level).map_err(Failure::refused)?;
+    // Later versions raise an alarm instead, and must accept the change that removes such a node.
+    if status.version.starts_with("0.10.") && !options.allow_old_nodes {
+        let overview = client.console().get_overview(client.request(GetOverviewRequest {})).await;
+        let notes = overview.map_err(Failure::of_read)?.into_inner().notes;
+        check_front_nodes(&status.front_nodes, &notes).map_err(Failure::refused)?;
+    }
     let members = member::list(client).await.map_err(Failure::of_read)?.members;
     let former_revision = std::fs::read_to_string(former.with_file_name("revision"));
     let restarts = !former_revision.is_ok_and(|revision| revision.trim() == options.revision);

@@ -1,11 +1,12 @@
 //! Checks that a change to the chart's StatefulSet keeps the quorum and the spread across zones, and that its image can
-//! read the cluster's data.
+//! read the cluster's data and supports its front nodes.
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
-use mux_proto::mux::v1::MemberInfo;
+use mux_proto::mux::v1::{FrontNodeStatus, MemberInfo};
 use mux_raft::machine::command::COMMAND_FORMAT;
 use muxd_common::input::switch::switch;
+use muxd_front_node::NodeRelease;
 use muxd_replica::kubernetes::ordinal_of;
 use std::collections::BTreeMap;
 
@@ -31,6 +32,9 @@ pub struct RolloutArgs {
     /// Allow a scale-down that leaves a majority of the replicas in one zone.
     #[arg(long, env = "MUXCLI_ALLOW_ZONE_MAJORITY", value_parser = switch)]
     pub allow_zone_majority: bool,
+    /// Allow an upgrade from 0.10 although an enabled front node is too old for this version.
+    #[arg(long, env = "MUXCLI_ALLOW_OLD_NODES", value_parser = switch)]
+    pub allow_old_nodes: bool,
 }
 
 /// Fails unless this program, and therefore its image, supports the cluster's feature level.
@@ -40,6 +44,28 @@ pub(crate) fn check_feature_level(level: u32) -> anyhow::Result<()> {
         "the cluster is at feature level {level}, but this image (version {}) supports only levels up to {COMMAND_FORMAT}, \
          so its replicas would not start. Nothing was changed. Use a newer image",
         env!("CARGO_PKG_VERSION")
+    );
+    Ok(())
+}
+
+/// Fails if a cluster of 0.10 has an enabled front node that is too old. That version names a node's release only in the
+/// overview's `notes`, and only if it is newer than LND 0.21.2 or Core Lightning 26.06.6.
+pub(super) fn check_front_nodes(nodes: &[FrontNodeStatus], notes: &[String]) -> anyhow::Result<()> {
+    let is_supported = |node: &FrontNodeStatus| {
+        let mut releases =
+            notes.iter().filter_map(|note| note.strip_prefix(&format!("{} runs ", node.alias)));
+        releases.any(|release| NodeRelease::of(release.trim_start_matches("LND ")).is_supported())
+    };
+    // A node without a kind has not been reached.
+    let old = nodes.iter().filter(|node| !node.disabled && !node.kind.is_empty() && !is_supported(node));
+    let old: Vec<_> = old.map(|node| node.alias.as_str()).collect();
+    ensure!(
+        old.is_empty(),
+        "these front nodes are too old for version {}: {}. Nothing was changed. First upgrade LND to 0.22, or to 0.21.7 if you \
+         use no hold invoices, and Core Lightning to 26.06.10 or later. Or proceed with rollout.allowOldNodes=true: the feature \
+         level then waits for them",
+        env!("CARGO_PKG_VERSION"),
+        old.join(", ")
     );
     Ok(())
 }

@@ -235,6 +235,11 @@ fn feature_level(status: &GetStatusResponse) -> String {
     if newest > level && !holders.is_empty() {
         return format!("{level}; held by replica {}", holders.join(", "));
     }
+    if old.is_empty() && level < newest && level + 1 == u32::from(mux_raft::machine::level::HOLD_NODES) {
+        return format!(
+            "{level}; rises to {newest} when every enabled front node is reachable and new enough"
+        );
+    }
     if newest <= level || old.is_empty() {
         return level.to_string();
     }

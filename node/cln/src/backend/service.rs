@@ -137,7 +137,7 @@ impl Backend {
 
     pub(super) async fn open(&self) -> Result<(PluginClient, PluginMessages, Info), Status> {
         let (plugin, inbox) = self.open_plugin().await?;
-        let info = Info::checked(&plugin).await?;
+        let info = Info::read(&plugin).await?;
         Ok((plugin, inbox, info))
     }
 

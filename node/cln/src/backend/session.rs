@@ -11,7 +11,7 @@ use crate::rpc::{Block, PeerChannel, PeerChannels, Scid};
 use mux_machine::types::{BlockHeight, NodePubkey};
 use mux_proto::lnrpc::{Chain, ChannelAcceptRequest, ChannelEventUpdate, GetInfoResponse};
 use mux_proto::routerrpc::HtlcEvent;
-use muxd_front_node::gate::{CLN_PREFIX, OLD_PLUGIN_SUFFIX, check_cln_version};
+use muxd_front_node::{CLN_PREFIX, gate::OLD_PLUGIN_SUFFIX};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
@@ -40,12 +40,8 @@ pub(super) struct Info {
 }
 
 impl Info {
-    /// Calls `getinfo`, and checks CLN's version.
-    pub(super) async fn checked(plugin: &PluginClient) -> Result<Self, Status> {
-        let info: Self = plugin.call("getinfo", json!({})).await?;
-        check_cln_version(&info.version)
-            .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
-        Ok(info)
+    pub(super) async fn read(plugin: &PluginClient) -> Result<Self, Status> {
+        plugin.call("getinfo", json!({})).await
     }
 }
 
@@ -200,7 +196,7 @@ impl Session {
     }
 
     pub(super) async fn info(&self) -> Result<GetInfoResponse, Status> {
-        let info = Info::checked(&self.plugin).await?;
+        let info = Info::read(&self.plugin).await?;
         // The height is 0 until gossipd has started.
         let is_syncing =
             info.blockheight == 0 || info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_some();

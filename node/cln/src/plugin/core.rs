@@ -2,7 +2,7 @@
 //!
 //! * An HTLC with a virtual scid waits for a proxy, and is replayed to each proxy that connects.
 //! * Forwards and channel openings wait only while a proxy is connected.
-//! * Everything else continues at once, including calls that the plugin cannot parse, and blinded HTLCs before CLN 26.04.
+//! * Everything else continues at once, including calls that the plugin cannot parse.
 //!
 //! The plugin never responds with an error or a malformed result, because either aborts `lightningd`.
 
@@ -143,8 +143,6 @@ pub(super) struct Plugin {
     calls: BTreeMap<CallId, OpenCall>,
     requests: BTreeMap<u64, RequestPurpose>,
     interceptor: Option<ClientId>,
-    /// Whether CLN could not start again if it stopped while the plugin holds a blinded HTLC.
-    passes_blinded: bool,
     /// Whether the interceptor has sent [`ToPlugin::NamePeers`].
     names_peers: bool,
     /// The node id whose onion messages each proxy receives.
@@ -159,10 +157,6 @@ pub(super) struct Plugin {
 }
 
 impl Plugin {
-    pub(super) fn for_version(cln_version: &str) -> Self {
-        Self { passes_blinded: muxd_front_node::gate::cannot_hold_blinded(cln_version), ..Self::default() }
-    }
-
     pub(super) fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
@@ -194,7 +188,7 @@ impl Plugin {
         let event = match method {
             "htlc_accepted" => HookCall::deserialize(&params)
                 .ok()
-                .filter(|htlc| self.waits_for_proxy(htlc) && !(self.passes_blinded && htlc.onion.is_blinded))
+                .filter(|htlc| self.waits_for_proxy(htlc))
                 .map(|htlc| Event::Htlc(call, Box::new(htlc))),
             _ => opening(call, &params[method]).filter(|_| self.interceptor.is_some()),
         };

@@ -1,27 +1,18 @@
-//! The plugin's two processes.
-//!
-//! When a plugin's output closes, CLN fails the HTLCs that the plugin holds. The process that CLN starts therefore only
-//! keeps the pipes open, and a child does the work. If the child dies, the parent stops `lightningd`, which replays
-//! the HTLCs at its next start. If the parent dies, the child carries on.
+//! The plugin's process. If it dies, CLN stops, because the plugin is important, and replays the held HTLCs at its next start.
 
 use super::{Sockets, serve};
 use crate::frames::Socket;
 use futures::StreamExt as _;
 use muxd_common::output::{self, note};
-use rustix::process::{Signal, getppid, kill_process};
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 use tokio::net::unix::pipe;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
-
-/// The environment variable that marks the child.
-const WORKER: &str = "MUX_CLN_PLUGIN_WORKER";
 
 /// The variable that CLN sets for its plugins.
 const STARTED_BY_CLN: &str = "LIGHTNINGD_PLUGIN";
@@ -29,7 +20,7 @@ const STARTED_BY_CLN: &str = "LIGHTNINGD_PLUGIN";
 /// The exit code for wrong usage, as in `muxd` (`EX_USAGE` in sysexits.h).
 const USAGE: u8 = 64;
 
-/// The pause before the next check whether `lightningd` has exited, and after a failed `accept`.
+/// The pause after a failed `accept`.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs the program `mux-cln-plugin`.
@@ -49,7 +40,7 @@ pub fn main(version: &str) -> ExitCode {
     let run = async {
         // A service manager signals all processes at once, and the plugin must outlive `lightningd`.
         let _ignored = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal);
-        if std::env::var_os(WORKER).is_some() { work().await } else { guard() }
+        work().await
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.and_then(|runtime| runtime.block_on(run)).map_or_else(fail, |()| ExitCode::SUCCESS)
@@ -58,31 +49,6 @@ pub fn main(version: &str) -> ExitCode {
 fn fail(error: impl std::fmt::Display) -> ExitCode {
     note(format_args!("mux-cln-plugin: {error:#}"));
     ExitCode::FAILURE
-}
-
-fn guard() -> io::Result<()> {
-    let lightningd = getppid();
-    let mut arguments = std::env::args_os();
-    let worker = std::env::current_exe().and_then(|program| {
-        Command::new(program)
-            .arg0(arguments.next().unwrap_or_default())
-            .args(arguments)
-            .env(WORKER, "1")
-            .status()
-    });
-    let why = match worker {
-        Ok(status) if status.success() => return Ok(()),
-        Ok(status) => status.to_string(),
-        Err(error) => error.to_string(),
-    };
-    note(format_args!(
-        "mux-cln-plugin: the worker ended ({why}); stopping lightningd so that it replays held HTLCs"
-    ));
-    while let Some(parent) = getppid().filter(|parent| Some(*parent) == lightningd) {
-        kill_process(parent, Signal::TERM)?;
-        std::thread::sleep(PAUSE);
-    }
-    Ok(())
 }
 
 async fn work() -> io::Result<()> {

@@ -32,6 +32,17 @@ impl LndClient {
         Ok(closed.into_iter().map(|one| one.channel.unwrap_or_default().channel_point).collect())
     }
 
+    /// Returns whether a channel that `ListChannels` omits has a confirmed closing transaction. Otherwise it is borked or
+    /// its close is unconfirmed, and LND lists it as waiting, without its id.
+    pub async fn is_close_confirmed(&self, chan_id: u64) -> Result<bool, LndError> {
+        let mut client = self.lightning();
+        let call = client.pending_channels(PendingChannelsRequest::default());
+        let waiting = self.once("PendingChannels", call).await?.waiting_close_channels;
+        let point = self.channel_point(chan_id);
+        let mut others = waiting.into_iter().map(|one| one.channel.unwrap_or_default().channel_point);
+        Ok(others.all(|other| point.as_ref().is_some_and(|point| *point != other)))
+    }
+
     /// Remembers the channel point in an event, because a channel can open and close between two lists.
     #[doc(hidden)]
     pub fn remember_point(&self, change: &Changed) {

@@ -1,7 +1,8 @@
 //! Stores a preimage in LND's invoice registry.
 //!
 //! LND defends an incoming HTLC on chain only if it finds the preimage in its witness cache or in one of its own invoices
-//! (`isPreimageAvailable` in contractcourt/channel_arbitrator.go). An interceptor's SETTLE writes to neither.
+//! (`isPreimageAvailable` in contractcourt/channel_arbitrator.go). An interceptor's SETTLE reaches the cache only on
+//! LND 0.22, and only while the peer is online.
 
 use super::permissions::is_permitted;
 use super::{LndClient, LndError};

@@ -7,7 +7,7 @@ use mux_machine::mutant::{Mutant, planted};
 use mux_machine::types::Preimage;
 use mux_proto::mux::proxy::v1::Decision;
 use muxd_front_node::ChannelSnapshot;
-use muxd_front_node::rescue::{self, CloseAttempts, OFF_CHAIN_GRACE_MS};
+use muxd_front_node::rescue::{self, CloseAttempts, CloseFindings, OFF_CHAIN_GRACE_MS};
 use muxd_lightning::htlc::{HtlcAction, Resolution};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -220,9 +220,11 @@ impl HtlcRouter {
         )
     }
 
-    /// Records the end of a force-close, and the HTLCs that it found to be final.
-    pub(crate) fn end_close(&mut self, now: Duration, chan_id: u64, resolved: &[u64]) {
+    /// Records the end of a force-close, and what it found.
+    pub(crate) fn end_close(&mut self, now: Duration, chan_id: u64, found: &CloseFindings) {
         self.decisions.attempts.end(chan_id, ms(now));
-        resolved.iter().for_each(|htlc_id| self.forget(HtlcId { chan_id, htlc_id: *htlc_id }));
+        found.resolved.iter().for_each(|htlc_id| self.forget(HtlcId { chan_id, htlc_id: *htlc_id }));
+        let of_channel = HtlcId { chan_id, htlc_id: 0 }..=HtlcId { chan_id, htlc_id: u64::MAX };
+        self.decisions.kept.range_mut(of_channel).for_each(|(_, kept)| kept.is_on_chain |= found.is_on_chain);
     }
 }

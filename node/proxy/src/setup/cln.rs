@@ -63,7 +63,7 @@ impl Cln {
         }
         if plugin_socket.is_some() && !has_plugin(&self.plugins.important) {
             warnings.push(format!(
-                "Core Lightning would run without {PLUGIN} if that fails to start, and fail the cluster's HTLCs: load it \
+                "Core Lightning would run without {PLUGIN} if that fails to start or dies, and fail the cluster's HTLCs: load it \
                  with important-plugin instead"
             ));
         }

@@ -10,7 +10,7 @@ use crate::left_journal::has_journal;
 use crate::peer_address;
 use anyhow::anyhow;
 use mux_machine::types::NodePubkey;
-use muxd_front_node::NodeKind;
+use muxd_front_node::{NodeKind, NodeRelease};
 use muxd_lightning::keys::Network;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,10 +19,11 @@ use std::path::{Path, PathBuf};
 const LND_DIRS: [&str; 2] = ["~/.lnd", "/var/lib/lnd"];
 const CLN_DIRS: [&str; 2] = ["~/.lightning", "/var/lib/lightning"];
 
-/// A running node whose version and flags suit a cluster.
+/// A running node whose flags suit a cluster.
 pub(super) struct Node {
     pub(super) pubkey: NodePubkey,
     pub(super) alias: String,
+    pub(super) release: NodeRelease,
     pub(super) network: Network,
     pub(super) ports: Vec<u16>,
     pub(super) backend: Backend,
@@ -50,6 +51,7 @@ impl Node {
                 let ((pubkey, network), ports) = (check_front_node(&info)?, lnd.conf.ports.clone());
                 Ok(Self {
                     pubkey,
+                    release: NodeRelease::of(&info.version),
                     alias: info.alias,
                     network,
                     ports,
@@ -65,19 +67,13 @@ impl Node {
                 Ok(Self {
                     pubkey: cln.settings.pubkey,
                     alias: cln.settings.alias.clone(),
+                    release: cln.settings.release.clone(),
                     network: cln.settings.network,
                     ports: cln.settings.ports.clone(),
                     dir: cln.dir.clone(),
                     backend: Backend::Cln(Box::new(cln)),
                 })
             }
-        }
-    }
-
-    pub(super) fn kind(&self) -> NodeKind {
-        match self.backend {
-            Backend::Lnd(_) => NodeKind::Lnd,
-            Backend::Cln(_) => NodeKind::Cln,
         }
     }
 

@@ -1,7 +1,6 @@
 //! Checks LND's settings for BOLT 12 offers. The findings are only advice, because offers are optional.
 
 use super::lnd_conf::{PEER_PORT, reachable_at};
-use crate::onion_messages::is_too_old;
 use crate::peer_address::split_network;
 use mux_proto::lnrpc::{GetDebugInfoResponse, GetInfoResponse};
 use muxd_common::input::address::Address;
@@ -23,9 +22,6 @@ impl OfferSettings {
     /// Asks LND for its options, because they may be flags, and `lnd.conf` may have changed since its start.
     pub(super) async fn read(admin: &LndClient, info: &GetInfoResponse) -> Self {
         let only = |advice: String| Self { peer_address: None, advice: vec![advice] };
-        if is_too_old(&info.version) {
-            return only("upgrade LND to 0.21.2 or later, and run this command again".to_owned());
-        }
         match admin.relay::<_, GetDebugInfoResponse>("/lnrpc.Lightning/GetDebugInfo", ()).await {
             Ok(debug) => Self::of(&debug.config, !info.uris.is_empty()),
             Err(error) => {

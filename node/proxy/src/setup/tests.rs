@@ -20,12 +20,16 @@ fn start_cln(parent: &Path, alias: &str, key_byte: &str) -> SetupOptions {
 
 /// Serves the RPC socket of a CLN whose `listconfigs` returns `configs`, in place of an earlier one.
 fn serve_cln(parent: &Path, alias: &str, key_byte: &str, configs: &str) -> SetupOptions {
+    serve_release("v26.12.1", parent, alias, key_byte, configs)
+}
+
+fn serve_release(version: &str, parent: &Path, alias: &str, key_byte: &str, configs: &str) -> SetupOptions {
     let (dir, id) = (parent.join(alias), key_byte.repeat(33));
     fs::create_dir_all(dir.join("bitcoin")).unwrap();
     let _ = fs::remove_file(dir.join("bitcoin/lightning-rpc"));
     let listener = UnixListener::bind(dir.join("bitcoin/lightning-rpc")).unwrap();
     let info = format!(
-        r#""id":"{id}","alias":"{alias}","version":"v26.06.6","network":"bitcoin","configs":{configs}"#
+        r#""id":"{id}","alias":"{alias}","version":"{version}","network":"bitcoin","configs":{configs}"#
     );
     tokio::spawn(async move {
         while let Ok((mut socket, _)) = listener.accept().await {
@@ -61,6 +65,23 @@ async fn a_second_run_keeps_edits_ports_credentials_and_the_host() {
     assert_eq!((&remote.ports, &remote.macaroon), (&local.ports, &local.macaroon));
     fs::remove_file(&first.join_file).unwrap();
     assert_eq!(run(&options, dir.path()).await.unwrap().1, remote);
+}
+
+#[tokio::test]
+async fn an_old_node_is_refused_unless_it_is_already_set_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = start_cln(dir.path(), "carol", "02");
+    serve_release("v26.06.9", dir.path(), "carol", "02", "{}");
+    let refusal = run(&options, dir.path()).await.err().unwrap().to_string();
+    assert!(
+        refusal.contains("Core Lightning 26.06.9 has bugs") && !dir.path().join("carol.join").exists(),
+        "{refusal}"
+    );
+    start_cln(dir.path(), "carol", "02");
+    run(&options, dir.path()).await.unwrap();
+    serve_release("v26.06.9", dir.path(), "carol", "02", r#"{"mux-socket":{}}"#);
+    // No plugin listens, which only a later step finds.
+    assert!(!run(&options, dir.path()).await.err().unwrap().to_string().contains("has bugs"));
 }
 
 #[tokio::test]

@@ -70,9 +70,8 @@ impl SlotTask {
         for (chan_id, htlcs) in self.router.begin_closes(self.now()) {
             let (client, events) = (client.clone(), self.events.clone());
             task::spawn(async move {
-                let resolved =
-                    Box::pin(rescue::force_close(&client, client.endpoint(), chan_id, htlcs)).await;
-                let _ = events.send(SlotTaskEvent::CloseEnded(chan_id, resolved)).await;
+                let found = Box::pin(rescue::force_close(&client, client.endpoint(), chan_id, htlcs)).await;
+                let _ = events.send(SlotTaskEvent::CloseEnded(chan_id, found)).await;
             });
         }
     }

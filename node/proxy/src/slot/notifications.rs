@@ -6,11 +6,10 @@ use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
 use mux_proto::lnrpc::{Channel, ChannelEventUpdate};
 use mux_proto::routerrpc::HtlcEvent;
 use mux_proto::routerrpc::htlc_event::Event;
-use muxd_common::task;
 use muxd_firewall::{Outcome, Resolved};
 use muxd_front_node::{
-    ChannelSnapshot, Commitment, LndClient, LndError, LocalLnd, LoggedErrors, Refusal, commitment, gate,
-    listing,
+    ChannelSnapshot, Commitment, LndClient, LndError, LocalLnd, LoggedErrors, NodeRelease, Refusal,
+    commitment, listing,
 };
 use muxd_lightning::htlc::HtlcId;
 use std::collections::BTreeSet;
@@ -144,8 +143,7 @@ async fn follow_channels(
             }
         };
         if let Ok(events) = answer {
-            // The task outlives a lost slot, because a replica verifies a new channel only on an unbroken subscription.
-            let _ = task::spawn(read_channel_events(events, feed.publisher(), notifications.clone())).await;
+            read_channel_events(events, feed.publisher(), notifications).await;
         }
         sleep(RETRY).await;
     }
@@ -154,11 +152,9 @@ async fn follow_channels(
 async fn read_channel_events(
     mut events: Streaming<ChannelEventUpdate>,
     mut publisher: Publisher,
-    notifications: mpsc::Sender<LndNotification>,
+    notifications: &mpsc::Sender<LndNotification>,
 ) {
-    while (!notifications.is_closed() || publisher.has_subscribers())
-        && let Ok(Some(event)) = events.message().await
-    {
+    while let Ok(Some(event)) = events.message().await {
         publisher.publish(&event);
         let notification = match (event.r#type(), event.channel) {
             (UpdateType::ChannelUpdate, Some(Changed::UpdatedChannel(update))) => {
@@ -224,8 +220,8 @@ async fn report_missing_flags(client: &LndClient, notifications: &mpsc::Sender<L
             Err(_) => sleep(RETRY).await,
         }
     };
-    if gate::can_peer_stop_interceptor(&info.version) {
-        tracing::warn!(version = info.version, "{}", gate::STOPPABLE_INTERCEPTOR);
+    if let Err(too_old) = NodeRelease::of(&info.version).check() {
+        tracing::warn!("{too_old:#}");
     }
     let missing = match (info.require_htlc_interceptor, info.store_final_htlc_resolutions) {
         (false, _) => LndNotification::NotRequired,

@@ -377,7 +377,7 @@ impl SlotTask {
                 self.router.loaded(now, decisions);
                 self.journal_revision = None;
             }
-            SlotTaskEvent::CloseEnded(chan_id, resolved) => self.router.end_close(now, chan_id, &resolved),
+            SlotTaskEvent::CloseEnded(chan_id, found) => self.router.end_close(now, chan_id, &found),
             SlotTaskEvent::Claimed { client, at, writes_receipts } => {
                 self.router.claimed(client, at);
                 self.channel_feed.note_takeover();

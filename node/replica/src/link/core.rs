@@ -23,6 +23,7 @@
 mod discounts;
 mod disk_space;
 mod finals;
+mod hold_support;
 mod htlc_proposals;
 mod intercepted;
 mod invariants;
@@ -83,6 +84,8 @@ pub(crate) struct LinkCore {
     config: CoreConfig,
     /// The implementation of the node on the latest connection.
     pub(crate) backend: BackendProperties,
+    /// Whether the node's release carries hold invoices. `None` until it has answered `GetInfo`.
+    pub(crate) carries_holds: Option<bool>,
     screener: Arc<dyn HtlcScreener>,
     stream: Option<StreamState>,
     quorum: bool,
@@ -128,6 +131,7 @@ impl LinkCore {
         Self {
             config,
             backend: NodeKind::default().properties(),
+            carries_holds: None,
             screener,
             stream: None,
             quorum: false,

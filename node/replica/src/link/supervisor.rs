@@ -25,7 +25,6 @@ mod takeover;
 
 use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
-use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
 use super::journal::{Comparison, DecisionSource, generation_source};
 use super::lnd_calls::finals::HtlcUpdate;
@@ -46,9 +45,9 @@ use mux_raft::machine::command::ChainTip;
 use mux_raft::types::ReplicaId;
 use muxd_common::task;
 use muxd_front_node::LoggedErrors;
-use muxd_front_node::gate::{STOPPABLE_INTERCEPTOR, can_peer_stop_interceptor, lacks_block_time};
+use muxd_front_node::gate::lacks_block_time;
 use muxd_front_node::stream::{Stream, StreamItem, next_items};
-use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError};
+use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError, NodeRelease};
 use muxd_lightning::htlc::HtlcRequest;
 use muxd_lightning::screen::HtlcScreener;
 use ownership::OwnershipPolicy;
@@ -125,7 +124,8 @@ pub(super) struct Supervisor {
     parts: SupervisorContext,
     lock: Arc<NodeLock>,
     core: LinkCore,
-    channels: ChannelVerifier,
+    /// The earliest time for the next proposal of `VerifyChannels`.
+    verify_at: Instant,
     slots: SlotReporter,
     ownership: OwnershipPolicy,
     metrics: LinkMetrics,
@@ -195,7 +195,7 @@ impl Supervisor {
         };
         let mut supervisor = Self {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
-            channels: ChannelVerifier::default(),
+            verify_at: now,
             slots: SlotReporter::default(),
             ownership: OwnershipPolicy::new(&timing),
             logged_errors: LoggedErrors::default(),
@@ -383,13 +383,12 @@ impl Supervisor {
                 self.admitted();
             }
             FrontNodeUpdate::Checked(info) => {
-                let is_stoppable = can_peer_stop_interceptor(&info.version);
-                self.parts.connection.update_protection(|gaps| {
-                    gaps.lacks_block_time = lacks_block_time(&info);
-                    if !std::mem::replace(&mut gaps.is_stoppable, is_stoppable) && is_stoppable {
-                        tracing::warn!(front_node = %self.parts.front.alias, "{STOPPABLE_INTERCEPTOR}");
-                    }
-                });
+                let release = NodeRelease::of(&info.version);
+                self.core.carries_holds = Some(release.carries_holds());
+                self.parts.consensus.note_supported(self.parts.front.node, release.is_supported());
+                self.parts
+                    .connection
+                    .update_protection(|gaps| gaps.lacks_block_time = lacks_block_time(&info));
                 self.parts.status.write().block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
                 self.parts.connection.note_info(&info);
                 if !std::mem::replace(&mut self.is_checked, true) {
@@ -404,14 +403,11 @@ impl Supervisor {
             FrontNodeUpdate::Committed(chan_id, commitment) => {
                 self.with_core(|core, state, now| core.committed(chan_id, &commitment, state, now));
             }
-            FrontNodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
             FrontNodeUpdate::Channels { active, room, sums, is_public, channels, list } => {
                 if let Some(list) = &list {
                     self.list_due_at = list.next_at;
-                    self.channels.listed(&list.lifetimes);
                 }
                 self.publish_channels(channels);
-                self.verify_channels();
                 let mut status = self.parts.status.write();
                 status.receivable_msat = Some(room.receivable_msat);
                 status.channels = Some(sums);

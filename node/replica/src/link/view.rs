@@ -8,8 +8,7 @@ use super::reach::{ChannelList, ListedChannel, Reach};
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_common::task;
-use muxd_front_node::gate::{CLN_PREFIX, cannot_hold_blinded};
-use muxd_front_node::{FrontNodeConfig, LndClient, LndError, NodeKind, Outage};
+use muxd_front_node::{FrontNodeConfig, LndClient, LndError, NodeKind, NodeRelease, Outage};
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +51,8 @@ pub struct FrontNodeView {
     pub earliest_expiry: Option<BlockHeight>,
     /// Whether the node is known to fail every blinded HTLC.
     pub refuses_blinded: bool,
-    /// The `version` of the node's last `GetInfo` response. Empty before the first.
-    pub version: String,
+    /// `None` before the node's first response to `GetInfo`.
+    pub release: Option<NodeRelease>,
     /// Whether the last attempt to connect or to open the stream failed.
     pub is_failing: bool,
     /// What that error shows to be down.
@@ -75,6 +74,8 @@ pub struct NodeFacts {
     pub reach: Option<Reach>,
     /// Whether this replica is connected to the node through a proxy.
     pub is_proxied: bool,
+    /// Whether the node's release is known to carry hold invoices.
+    pub carries_holds: bool,
     pub refuses_blinded: bool,
 }
 
@@ -87,8 +88,6 @@ pub struct ProtectionGaps {
     pub cannot_store_preimages: bool,
     pub cannot_read_blocks: bool,
     pub cannot_read_policies: bool,
-    /// Whether a peer can stop the node's interceptor.
-    pub is_stoppable: bool,
     /// Whether the node is a Core Lightning whose plugin or proxy cannot read the time of a block.
     pub lacks_block_time: bool,
 }
@@ -105,7 +104,7 @@ pub(super) struct CurrentConnection {
     /// The results of the latest permission checks, which also stay known.
     protection: Arc<RwLock<ProtectionGaps>>,
     refuses_blinded: Arc<RwLock<bool>>,
-    version: Arc<RwLock<String>>,
+    release: Arc<RwLock<Option<NodeRelease>>>,
     earliest_expiry: Arc<RwLock<Option<BlockHeight>>>,
     condition: Arc<RwLock<LinkCondition>>,
 }
@@ -206,10 +205,8 @@ impl CurrentConnection {
     pub(super) fn note_info(&self, info: &GetInfoResponse) {
         // The proxy lists no features for Core Lightning.
         *self.refuses_blinded.write() =
-            info.version.strip_prefix(CLN_PREFIX).is_some_and(cannot_hold_blinded)
-                || (!info.features.is_empty()
-                    && !ROUTE_BLINDING.iter().any(|bit| info.features.contains_key(bit)));
-        self.version.write().clone_from(&info.version);
+            !info.features.is_empty() && !ROUTE_BLINDING.iter().any(|bit| info.features.contains_key(bit));
+        *self.release.write() = Some(NodeRelease::of(&info.version));
         self.connection.write().iter_mut().for_each(|connection| connection.info_at = Instant::now());
     }
 
@@ -266,6 +263,7 @@ impl CurrentConnection {
             kind: *self.kind.read(),
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
             is_proxied: connection.as_ref().is_some_and(|connection| connection.client.is_shared()),
+            carries_holds: self.release.read().as_ref().is_some_and(NodeRelease::carries_holds),
             refuses_blinded: *self.refuses_blinded.read(),
         }
     }
@@ -282,7 +280,7 @@ impl CurrentConnection {
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
             protection: *self.protection.read(),
             refuses_blinded: *self.refuses_blinded.read(),
-            version: self.version.read().clone(),
+            release: self.release.read().clone(),
             is_failing: condition.is_failing,
             outage: condition.outage,
             is_changing: condition.is_changing(),

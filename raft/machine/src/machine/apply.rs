@@ -248,7 +248,7 @@ impl State {
             }
             _ => self.execute(step, command),
         };
-        if let Some(CommandExtension { offer_payments, refusals, .. }) = extension
+        if let Some(CommandExtension { offer_payments, refusals, carries_holds, .. }) = extension
             && !matches!(reply, Reply::Rejected(_))
         {
             for (htlc, payment) in command.htlcs().iter().zip(offer_payments) {
@@ -258,6 +258,7 @@ impl State {
             }
             if let Command::LinkReport { node, .. } = command {
                 self.refuse_htlcs(step, *node, refusals);
+                self.holds.nodes.extend(carries_holds.map(|carries| (*node, carries)));
             }
         }
         reply

@@ -1,10 +1,11 @@
-//! Which channels may carry the parts of a hold invoice, from feature level 8 on.
+//! Which nodes and channels may carry the parts of a hold invoice.
 //!
-//! If a channel is pending when LND starts, and is force-closed before LND restarts again, LND records it as closed
-//! with channel id 0 (contractcourt/chain_watcher.go). After the next restart, LND delivers only one of the on-chain
-//! HTLCs that share that id and an index (htlcswitch/held_htlc_set.go), and the others cannot be claimed. LND's API
-//! does not show which channels are affected. A new channel therefore carries no hold invoice until a replica has
-//! verified that the channel is unaffected.
+//! A node must be able to claim a held HTLC after a force-close and a restart. From feature level 15 on, its link owner
+//! records whether its release can.
+//!
+//! For a node without that record, the rule of level 8 applies: a new channel needs a `VerifyChannels` entry. LND before
+//! 0.22 records a force-closed channel with id 0 if it was pending when LND started, and then delivers only one of the
+//! on-chain HTLCs that share that id and an index.
 
 use super::front_nodes::FrontNodeHandler;
 use super::level;
@@ -21,7 +22,20 @@ pub const CHANNELS_PER_ENTRY_MAX: usize = 512;
 /// The block height at which LND's alias scids start. Zero-conf channels use an alias and need no verification.
 const ALIAS_HEIGHT: u64 = 16_000_000;
 
-pub(super) type ChannelsByNode = BTreeMap<NodePubkey, VerifiedChannels>;
+/// Where the parts of hold invoices may arrive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct HoldCarriers {
+    /// Whether each node's release carries hold invoices.
+    pub(super) nodes: BTreeMap<NodePubkey, bool>,
+    pub(super) channels: BTreeMap<NodePubkey, VerifiedChannels>,
+}
+
+impl HoldCarriers {
+    pub(super) fn admit(&self, node: &NodePubkey, chan_id: u64) -> bool {
+        let is_verified = || self.channels.get(node).is_none_or(|verified| verified.contains(chan_id));
+        self.nodes.get(node).copied().unwrap_or_else(is_verified)
+    }
+}
 
 /// The verified channels of one front node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +58,7 @@ impl FrontNodeHandler<'_> {
     pub(super) fn verify_channels_after(&mut self, node: NodePubkey, height: BlockHeight) {
         if self.level >= level::VERIFIED_CHANNELS {
             let first = || VerifiedChannels { since_height: height, later: BTreeSet::new() };
-            self.channels.entry(node).or_insert_with(first);
+            self.holds.channels.entry(node).or_insert_with(first);
         }
     }
 
@@ -55,7 +69,7 @@ impl FrontNodeHandler<'_> {
         if chan_ids.len() > CHANNELS_PER_ENTRY_MAX {
             return invalid(format!("an entry can verify at most {CHANNELS_PER_ENTRY_MAX} channels"));
         }
-        if let Some(verified) = self.channels.get_mut(&node) {
+        if let Some(verified) = self.holds.channels.get_mut(&node) {
             verified.later.extend(chan_ids);
         }
         Reply::Done
@@ -77,8 +91,4 @@ impl FrontNodeHandler<'_> {
         }
         Reply::Done
     }
-}
-
-pub(super) fn is_channel_verified(channels: &ChannelsByNode, node: &NodePubkey, chan_id: u64) -> bool {
-    channels.get(node).is_none_or(|verified| verified.contains(chan_id))
 }

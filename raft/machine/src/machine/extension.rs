@@ -30,9 +30,9 @@ use super::pruning::PruningProgress;
 use super::recovery::{IssuerHistory, Lineage};
 use super::refusals::{Refusals, RefusedHtlc};
 use super::shares::Shares;
-use crate::types::{ApplicationId, CircuitKey, Msat, PaymentHash};
+use crate::types::{ApplicationId, CircuitKey, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 tagged_struct! {
     /// The data of a command that its frozen variant has no field for.
@@ -50,6 +50,8 @@ tagged_struct! {
         60 => pub term_id: Option<TermId>,
         /// For an application's command about an existing invoice: that application. A hash can change its owner.
         74 => pub caller: Option<ApplicationId>,
+        /// For a link report: whether the node's release carries hold invoices, if the state says otherwise.
+        90 => pub carries_holds: Option<bool>,
     }
 }
 
@@ -87,6 +89,7 @@ tagged_struct! {
         68 => pub(super) internal: InternalPayments,
         70 => pub(super) internal_in_flight: PaymentsByHash,
         72 => pub(super) displaced: VecDeque<Invoice>,
+        90 => pub(super) hold_nodes: BTreeMap<NodePubkey, bool>,
     }
 }
 
@@ -136,9 +139,14 @@ impl ExtendedCommand {
             refusals: _,
             term_id,
             caller,
+            carries_holds,
         } = &self.extension;
-        let levels =
-            [term_id.map(|_| level::HEADS), caller.map(|_| level::SQUATTERS), Some(level::EXTENSIONS)];
+        let levels = [
+            term_id.map(|_| level::HEADS),
+            caller.map(|_| level::SQUATTERS),
+            carries_holds.map(|_| level::HOLD_NODES),
+            Some(level::EXTENSIONS),
+        ];
         levels.into_iter().flatten().fold(self.base.level(), u16::max)
     }
 }

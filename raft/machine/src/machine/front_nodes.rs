@@ -6,7 +6,7 @@
 //! that have an HTLC there. Decided sets wait for an operator to resolve them.
 
 use super::apply::ApplyEffects;
-use super::channels::ChannelsByNode;
+use super::channels::HoldCarriers;
 use super::command::{ACCESS_BYTES_MAX, RequestId};
 use super::links::unknown;
 use super::model::{
@@ -26,7 +26,7 @@ pub(super) struct FrontNodeHandler<'a> {
     pub(super) all: &'a mut BTreeMap<NodePubkey, FrontNode>,
     pub(super) extra: &'a mut BTreeMap<NodePubkey, FrontNodeExtra>,
     pub(super) former_streams: &'a mut BTreeMap<NodePubkey, VecDeque<RequestId>>,
-    pub(super) channels: &'a mut ChannelsByNode,
+    pub(super) holds: &'a mut HoldCarriers,
     pub(super) slots: &'a mut ChannelSlots,
     pub(super) step: &'a mut ApplyEffects,
 }

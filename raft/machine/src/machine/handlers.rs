@@ -59,7 +59,7 @@ impl State {
             all: &mut self.core.front_nodes,
             extra: &mut self.extended.front_nodes,
             former_streams: &mut self.core.former_streams,
-            channels: &mut self.channels,
+            holds: &mut self.holds,
             slots: &mut self.slots,
             step,
         }
@@ -108,7 +108,7 @@ impl State {
     pub(super) fn receiving<'a>(&'a mut self, step: &'a mut ApplyEffects) -> ReceivingHandler<'a> {
         ReceivingHandler {
             recalled: &self.recalled,
-            channels: &self.channels,
+            holds: &self.holds,
             slots: &self.slots,
             refusals: &self.refusals,
             applications: &self.applications,

@@ -154,6 +154,10 @@ pub const INTERNAL: u16 = 14;
 /// The feature level from which a hold invoice gives way to the stateless invoice with its hash: see `squatters`.
 pub const SQUATTERS: u16 = 14;
 
+/// The feature level from which the state records which front nodes carry hold invoices: see `channels`. The leader raises
+/// the level to it only when every enabled front node runs a supported release.
+pub const HOLD_NODES: u16 = 15;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {

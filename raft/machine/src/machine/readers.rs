@@ -1,6 +1,5 @@
 //! Queries on the state for links, APIs, metrics and operators. Simple record lookups are in `state`.
 
-use super::channels::is_channel_verified;
 use super::gate::GateReport;
 use super::level;
 use super::model::{
@@ -180,8 +179,14 @@ impl State {
 
     /// Returns whether a channel may carry the parts of a hold invoice.
     #[must_use]
-    pub fn is_channel_verified(&self, node: &NodePubkey, chan_id: u64) -> bool {
-        is_channel_verified(&self.channels, node, chan_id)
+    pub fn admits_holds(&self, node: &NodePubkey, chan_id: u64) -> bool {
+        self.holds.admit(node, chan_id)
+    }
+
+    /// Returns whether a front node's release carries hold invoices, once a link owner has recorded that.
+    #[must_use]
+    pub fn carries_holds(&self, node: &NodePubkey) -> Option<bool> {
+        self.holds.nodes.get(node).copied()
     }
 
     /// Returns whether this is an accepted hold invoice that only its application or its block deadline can resolve.

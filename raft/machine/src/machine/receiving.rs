@@ -30,7 +30,7 @@ pub(super) mod timers;
 use super::applications::Applications;
 use super::apply::ApplyEffects;
 use super::archive_reads::LoadedRecords;
-use super::channels::ChannelsByNode;
+use super::channels::HoldCarriers;
 use super::front_nodes::FrontNodeView;
 use super::heights::HeightView;
 use super::index::{RecordHandler, StateIndexes};
@@ -51,7 +51,7 @@ use std::collections::BTreeMap;
 /// Applies the rules for invoices and their HTLCs. It has no access to outgoing payments, budgets or webhooks.
 pub(super) struct ReceivingHandler<'a> {
     pub(super) recalled: &'a LoadedRecords,
-    pub(super) channels: &'a ChannelsByNode,
+    pub(super) holds: &'a HoldCarriers,
     pub(super) slots: &'a ChannelSlots,
     pub(super) refusals: &'a Refusals,
     pub(super) applications: &'a Applications,

@@ -5,8 +5,6 @@
 //! back. A link therefore lists such an HTLC in its link report first, and the state machine then fails its proposals.
 
 use super::apply::ApplyEffects;
-use super::command::Command;
-use super::extension::CommandExtension;
 use super::heights::HeightView;
 use super::model::FAIL_KEPT_BLOCKS;
 use super::receiving::channel_share::CHANNEL_SLOTS_MAX;
@@ -52,14 +50,6 @@ impl Refusals {
 
     pub(super) fn is_below_floor(&self, key: &CircuitKey) -> bool {
         self.0.get(&(key.node, key.chan_id)).is_some_and(|channel| key.htlc_id < channel.floor)
-    }
-}
-
-impl Command {
-    /// Adds refused HTLCs to a [`Command::LinkReport`]. Any HTLC requires feature level 13.
-    #[must_use]
-    pub fn with_refusals(self, refusals: Vec<RefusedHtlc>) -> Self {
-        self.with_extension(CommandExtension { refusals, ..CommandExtension::default() })
     }
 }
 

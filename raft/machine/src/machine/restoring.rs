@@ -110,7 +110,7 @@ impl State {
     /// every HTLC without a final resolution as undetermined.
     pub fn begin_anew(&mut self) {
         // Forget channel verification: a channel verified after the backup would look unverified and fail its HTLCs.
-        self.channels.clear();
+        self.holds.channels.clear();
         for front in self.core.front_nodes.values_mut() {
             front.assigned = None;
             front.session = None;

@@ -12,6 +12,7 @@
 //! last section, `StateExtension`.
 
 use super::archive_reads::LoadedRecords;
+use super::channels::HoldCarriers;
 use super::command::COMMAND_FORMAT;
 use super::extension::{StateExtension, TaggedFields};
 use super::index::StateIndexes;
@@ -93,7 +94,7 @@ impl State {
             (self.application_data.is_empty(), encode(&self.application_data)),
             (self.deadlines.is_empty(), encode(&self.deadlines)),
             (self.settle_modes.is_empty(), encode(&self.settle_modes)),
-            (self.channels.is_empty(), encode(&self.channels)),
+            (self.holds.channels.is_empty(), encode(&self.holds.channels)),
             (self.competing.is_empty(), encode(&self.competing)),
             (self.slots.is_empty(), encode(&self.slots)),
             (self.firewall.is_empty(), encode(&self.firewall)),
@@ -135,6 +136,7 @@ impl State {
             internal: self.extended.internal.clone(),
             internal_in_flight: self.sending.internal.clone(),
             displaced: self.extended.displaced.clone(),
+            hold_nodes: self.holds.nodes.clone(),
         }
     }
 
@@ -156,7 +158,9 @@ impl State {
             internal,
             internal_in_flight,
             displaced,
+            hold_nodes,
         } = extension;
+        self.holds.nodes = hold_nodes;
         (self.extended.internal, self.sending.internal, self.extended.displaced) =
             (internal, internal_in_flight, displaced);
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
@@ -180,7 +184,7 @@ impl State {
             application_data: self.application_data.clone(),
             deadlines: self.deadlines.clone(),
             settle_modes: self.settle_modes.clone(),
-            channels: self.channels.clone(),
+            holds: self.holds.clone(),
             competing: self.competing.clone(),
             slots: self.slots.clone(),
             firewall: self.firewall.clone(),
@@ -263,7 +267,10 @@ impl State {
             application_data: later.decode(level::CLIENTS)?,
             deadlines: later.decode(level::COMMITMENTS)?,
             settle_modes: later.decode(level::COMMITMENTS)?,
-            channels: later.decode(level::VERIFIED_CHANNELS)?,
+            holds: HoldCarriers {
+                channels: later.decode(level::VERIFIED_CHANNELS)?,
+                ..HoldCarriers::default()
+            },
             competing: later.decode(level::JAMMING)?,
             slots: later.decode(level::JAMMING)?,
             firewall: later.decode(level::JAMMING)?,

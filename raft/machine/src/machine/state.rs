@@ -7,7 +7,7 @@ use super::application_data::{ApplicationData, RootKey};
 use super::applications::Applications;
 use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
-use super::channels::ChannelsByNode;
+use super::channels::HoldCarriers;
 use super::clock::Calendar;
 use super::command::RequestId;
 use super::credential_key::KeyPhase;
@@ -84,7 +84,7 @@ pub struct State {
     /// Each change made by `SetSettledAtDecision`, oldest first. Used from feature level 7 on.
     pub(super) settle_modes: Vec<SettleModeChange>,
     /// The channels that may carry hold invoices, from feature level 8 on.
-    pub(super) channels: ChannelsByNode,
+    pub(super) holds: HoldCarriers,
     /// Competing sets and the arrival of each undecided HTLC, from feature level 9 on.
     pub(super) competing: CompetingSets,
     /// The HTLC slots of channels, from feature level 9 on.

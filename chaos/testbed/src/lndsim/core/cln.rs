@@ -1,18 +1,17 @@
-//! How the node differs from LND when it simulates Core Lightning (lightningd/peer_htlcs.c of v26.06).
+//! How the node differs from LND when it simulates Core Lightning (lightningd/peer_htlcs.c of v26.12).
 //!
 //! The interceptor slot stands for the plugin's hook, which `server::cln` calls.
 //!
 //! * The hook gets the HTLCs of one commitment in any order.
 //! * An answer is stored at once. The node settles on chain with it, and force-closes by itself before the expiry.
 //! * The node never fails a held HTLC, and does not deliver it again when its channel goes on chain.
-//! * HTLCs are replayed only at the node's start. On a closing channel, they are failed without a hook call.
+//! * HTLCs are replayed only at the node's start, also on a closing channel.
 //! * The only trace of a settled HTLC is a coin movement.
 
 use super::{
     Core,
     answer::InterceptorAction,
     channel::{Channel, ChannelStatus, Commitment},
-    failure::{Code, Failure},
     htlc::{Htlc, HtlcKey, HtlcStage, Resolution},
     memory::{EventLoopInput, HeldHtlc, ResolutionPacket},
     package::PackageRef,
@@ -124,12 +123,6 @@ impl Core {
             }
             match progress.stored.clone() {
                 Some(resolution) => self.store_answer(key, resolution),
-                None if self.db.channels[&key.chan_id].is_known_to_close() => {
-                    self.store_answer(
-                        key,
-                        Resolution::Fail(Failure::FrontNode(Code::PermanentChannelFailure)),
-                    );
-                }
                 None => self.mem.queue.push_back(EventLoopInput::Intercept {
                     key,
                     replay: true,

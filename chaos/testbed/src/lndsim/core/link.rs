@@ -94,6 +94,12 @@ impl Core {
     fn step(&mut self, key: HtlcKey, here: StageLimit, resolution: Resolution) {
         let next = match here {
             StageLimit::Mailbox => {
+                if let Resolution::Settle(preimage) = &resolution
+                    && self.rules().stores_preimages
+                    && !self.is_cln()
+                {
+                    self.learn_preimage(preimage);
+                }
                 self.announce_sent(key, &resolution);
                 HtlcStage::Sent(resolution)
             }

@@ -1,8 +1,8 @@
 //! Channel closes and on-chain HTLC resolution (contractcourt).
 //!
 //! LND acts on a commitment only after several confirmations. Until then it is unaware of one that the peer published,
-//! and lists the channel as open. Once it acts, it replays each HTLC with an output to the interceptor. Given the
-//! preimage, LND claims the output in the next block; otherwise the peer recovers it at expiry. Dust has no output and
+//! and lists the channel as open. Once it acts, it replays each HTLC with an output to the interceptor, unless it has
+//! stored the preimage. Given the preimage, LND claims the output in the next block; otherwise the peer recovers it at expiry. Dust has no output and
 //! is lost at once. An HTLC missing from the peer's latest commitment disappears without any record.
 
 use super::{
@@ -235,7 +235,7 @@ impl Core {
     }
 
     /// Force-closes the channel if an HTLC requires it. The node closes it for an HTLC near expiry whose preimage is in
-    /// its witness cache or an invoice, but never because of an interceptor's SETTLE. The peer closes it at expiry, if
+    /// its witness cache or an invoice. The peer closes it at expiry, if
     /// the peer's commitment still contains the HTLC.
     fn off_chain_block(&mut self, key: HtlcKey, stage: &HtlcStage, expiry: u32, height: u32) {
         if !self.is_open(key.chan_id) {
@@ -287,7 +287,9 @@ impl Core {
     /// Replays every unclaimed on-chain HTLC after the node starts.
     pub(super) fn resume_on_chain(&mut self) {
         for key in self.db.live.iter().copied().collect::<Vec<_>>() {
-            if matches!(self.db.htlcs[&key].progress.stage, HtlcStage::OnChain(_)) {
+            let htlc = &self.db.htlcs[&key];
+            let is_claimed = self.rules().stores_preimages && self.preimage_for(htlc).is_some();
+            if matches!(htlc.progress.stage, HtlcStage::OnChain(_)) && !is_claimed {
                 self.mem.queue.push_back(EventLoopInput::InterceptOnChain(key));
             }
         }

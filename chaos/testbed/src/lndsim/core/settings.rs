@@ -2,7 +2,7 @@ use super::version::VersionRules;
 use mux_proto::lndsim::v1::SetPayingRequest;
 use serde::{Deserialize, Serialize};
 
-const LND_VERSION: &str = "0.21.2-beta commit=v0.21.2-beta";
+const LND_VERSION: &str = "0.22.0-beta commit=v0.22.0-beta";
 
 /// The node's identity, flags and injected faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub struct Settings {
     pub identity_pubkey: String,
     /// `mainnet`, `testnet`, `signet`, `regtest` or `simnet`.
     pub network: String,
-    /// The version in LND's format, such as `0.21.2-beta commit=v0.21.2-beta`.
+    /// The version in LND's format, such as `0.22.0-beta commit=v0.22.0-beta`.
     pub version: String,
     /// Whether the node simulates Core Lightning instead of LND.
     pub is_cln: bool,
@@ -23,7 +23,7 @@ pub struct Settings {
     pub store_final_htlc_resolutions: bool,
     /// Replay held HTLCs by key instead of in random order.
     pub ordered_replay: bool,
-    /// Whether to reproduce LND's bug of renumbering a forwarding package's remaining HTLCs from 0.
+    /// Whether to renumber a forwarding package's remaining HTLCs from 0, as LND did before 0.21.7.
     pub miscounts: bool,
     /// HTLCs that a peer adds within this time are locked in by one commitment (config.go,
     /// `defaultChannelCommitInterval`).
@@ -83,7 +83,7 @@ impl Settings {
     /// Turns these settings into those of a Core Lightning node.
     #[must_use]
     pub fn into_cln(self) -> Self {
-        Self { is_cln: true, version: "v26.06.6".to_owned(), miscounts: false, ..self }
+        Self { is_cln: true, version: "v26.12.1".to_owned(), miscounts: false, ..self }
     }
 
     /// Creates settings with the flags that the multiplexer requires.

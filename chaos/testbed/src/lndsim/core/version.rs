@@ -22,6 +22,10 @@ pub(super) struct VersionRules {
     /// Whether LND has the bug of recording an HTLC as settled when the peer's timeout transaction beats LND's claim on
     /// chain (lnd#10869, fixed in 0.20.4 and 0.21.3).
     pub(super) any_spend_settles: bool,
+    /// Whether the link stores an interceptor's preimage before it sends the settle (htlcswitch/link.go, `persistPreimage`).
+    pub(super) stores_preimages: bool,
+    /// Whether LND relays onion messages.
+    pub(super) onion_messages: bool,
     /// Whether LND acts on a close at its first confirmation.
     acts_at_once: bool,
 }
@@ -39,6 +43,8 @@ impl VersionRules {
             intercept_delta: broadcast_delta + 6,
             commitment_events: !old,
             any_spend_settles: release < if old { [0, 20, 4] } else { [0, 21, 3] },
+            stores_preimages: release >= [0, 22, 0],
+            onion_messages: !old,
             acts_at_once: old,
         }
     }
@@ -52,6 +58,14 @@ impl VersionRules {
         let (fewest, most) = CONFIRMATIONS;
         let scaled = u64::from(most).saturating_mul(capacity_sat) / CHANNEL_MAX_SAT;
         u32::try_from(scaled).unwrap_or(most).clamp(fewest, most)
+    }
+}
+
+impl super::Core {
+    /// Returns whether the node's version relays onion messages.
+    #[must_use]
+    pub fn relays_onion_messages(&self) -> bool {
+        self.rules().onion_messages
     }
 }
 

@@ -25,7 +25,9 @@ pub(super) async fn serve(node: Arc<NodeRuntime>, key: SecretKey, listener: TcpL
             () = node.stop.cancelled() => return,
             _ = listening.changed() => peers = peers.filter(|_| node.is_up()),
             Some((from, message)) = messages.recv() => {
-                if let Some((peers, (to, next))) = peers.as_ref().zip(next_hop(&key, from, &message)) {
+                if let Some((peers, (to, next))) = peers.as_ref().zip(next_hop(&key, from, &message))
+                    && node.read(|core| core.relays_onion_messages())
+                {
                     drop(peers.send(to, &next));
                 }
             }

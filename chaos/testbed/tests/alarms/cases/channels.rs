@@ -3,9 +3,7 @@
 use crate::case::Case;
 use crate::support::{ALICE, TestCluster, wait_until};
 use mux_proto::lndsim::v1::set_downstream_request::Behaviour;
-use mux_proto::lndsim::v1::{
-    AddHtlcRequest, ChannelRef, OpenChannelRequest, RestartRequest, SetDownstreamRequest,
-};
+use mux_proto::lndsim::v1::{AddHtlcRequest, ChannelRef, OpenChannelRequest, SetDownstreamRequest};
 use mux_testbed::payer::{PaymentDefect, PaymentPlan};
 use std::fs;
 use std::path::PathBuf;
@@ -22,7 +20,6 @@ const SLOTS: u32 = 3;
 rows![
     forwards_in_every_slot_raise_channel_jammed,
     an_incomplete_payment_that_fills_the_share_raises_channels_under_pressure,
-    a_channel_that_no_replica_saw_open_raises_channel_unverified,
     offline_peers_raise_no_peers,
     a_small_channel_raises_receivable_low,
     rules_that_cannot_be_saved_raise_firewall_degraded,
@@ -102,22 +99,6 @@ fn an_incomplete_payment_that_fills_the_share_raises_channels_under_pressure() -
         })
         .remedy(async |world| {
             world.cli(0, &["settings", "--max-held-per-channel", "400"]).await;
-        })
-}
-
-/// A channel from before the node's first session counts as verified, so this one is in a later block.
-fn a_channel_that_no_replica_saw_open_raises_channel_unverified() -> Case {
-    Case::new("MuxChannelUnverified")
-        .cause(async |world| {
-            world.mine(1).await;
-            let chan_id = u64::from(height(world).await) << 40;
-            open(world, OpenChannelRequest { chan_id, lifetime_s: 600, ..Default::default() }).await;
-        })
-        .check(async |world| {
-            world.assert_status_has(&["A channel of alice cannot carry hold invoices"]).await
-        })
-        .remedy(async |world| {
-            world.cluster.lnds[ALICE].control().restart(RestartRequest::default()).await.unwrap();
         })
 }
 

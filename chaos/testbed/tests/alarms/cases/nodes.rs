@@ -26,6 +26,7 @@ rows![
     a_node_that_no_file_has_raises_node_left_configuration,
     a_standby_that_cannot_start_raises_proxy_no_standby,
     a_proxy_without_a_journal_raises_guarantee_off,
+    an_old_lnd_raises_guarantee_off,
 ];
 
 /// Asserts what the console's diagram and banner get while Bob is down.
@@ -186,6 +187,13 @@ fn a_standby_that_cannot_start_raises_proxy_no_standby() -> Case {
             let valid: String = world.take();
             fs::write(&world.proxy(ALICE).config, valid).unwrap();
         })
+}
+
+fn an_old_lnd_raises_guarantee_off() -> Case {
+    Case::new("MuxGuaranteeOff")
+        .cause(async |world| world.set_lnd_version(ALICE, "0.21.6-beta").await)
+        .check(async |world| world.assert_status_has(&["alice runs a version", "Upgrade LND to 0.22"]).await)
+        .remedy(async |world| world.set_lnd_version(ALICE, "0.21.7-beta").await)
 }
 
 fn a_proxy_without_a_journal_raises_guarantee_off() -> Case {

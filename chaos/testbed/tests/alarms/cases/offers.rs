@@ -5,7 +5,7 @@ use crate::support::{ALICE, BOB, SOON, TestCluster};
 
 /// Versions of LND without and with onion messages.
 const OLD: &str = "0.20.3-beta";
-const CURRENT: &str = "0.21.2-beta";
+const CURRENT: &str = "0.22.0-beta";
 
 rows![
     an_offer_through_one_node_raises_offer_single_path,
@@ -21,7 +21,7 @@ async fn add_offer(world: &TestCluster, nodes: &str) -> String {
     added["id"].as_str().unwrap().to_owned()
 }
 
-/// The proxy reads the version when it connects as a peer, which a reload makes it do.
+/// A reload makes the proxy test the path again.
 async fn install(world: &mut TestCluster, lnd: usize, version: &str) {
     world.set_lnd_version(lnd, version).await;
     world.proxy(lnd).hand_over(SOON).await.unwrap();
@@ -32,6 +32,7 @@ fn an_offer_through_one_node_raises_offer_single_path() -> Case {
     Case::new("MuxOfferSinglePath")
         .options(|options| options.lnds = 2)
         .prepare(async |world| world.set_lnd_version(BOB, OLD).await)
+        .standing(&["MuxGuaranteeOff"])
         .cause(async |world| {
             let id = add_offer(world, "alice").await;
             world.keep(id);
@@ -56,9 +57,9 @@ fn a_downgrade_of_an_offers_only_lnd_raises_offer_unreachable() -> Case {
         .prepare(async |world| drop(add_offer(world, "alice").await))
         .standing(&["MuxOfferSinglePath"])
         .cause(async |world| install(world, ALICE, OLD).await)
-        .also(&["MuxOfferPathFails"])
+        .also(&["MuxOfferPathFails", "MuxGuaranteeOff"])
         .check(async |world| {
-            world.assert_status_has(&["Payers cannot reach 1 offer", "upgrade it to 0.21"]).await
+            world.assert_status_has(&["Payers cannot reach 1 offer", "LND does not relay"]).await
         })
         .remedy(async |world| install(world, ALICE, CURRENT).await)
 }
@@ -68,9 +69,9 @@ fn a_downgrade_of_one_of_an_offers_lnds_raises_offer_path_fails() -> Case {
         .options(|options| options.lnds = 2)
         .prepare(async |world| drop(add_offer(world, "alice,bob").await))
         .cause(async |world| install(world, BOB, OLD).await)
-        .also(&["MuxOfferSinglePath"])
+        .also(&["MuxOfferSinglePath", "MuxGuaranteeOff"])
         .check(async |world| {
-            world.assert_status_has(&["its path through bob fails.", "upgrade it to 0.21"]).await
+            world.assert_status_has(&["its path through bob fails.", "LND does not relay"]).await
         })
         .remedy(async |world| install(world, BOB, CURRENT).await)
 }

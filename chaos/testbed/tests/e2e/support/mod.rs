@@ -60,7 +60,7 @@ impl TestCluster {
         let began = std::time::Instant::now();
         let mut options = ClusterOptions::new(Executable::at(env!("CARGO_BIN_EXE_demo")));
         change(&mut options);
-        let is_old = options.start_as.is_old();
+        let is_old = options.start_as.is_old() || options.start_as.level_hold.is_some();
         let mut cluster = Cluster::start(options).await.unwrap();
         if !is_old {
             // Wait now, because the feature level cannot rise once a test has stopped a replica.

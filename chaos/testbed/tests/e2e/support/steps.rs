@@ -1,10 +1,13 @@
 //! Steps with clocks, hold invoices and backups that several tests share.
 
-use super::{SOON, TestCluster};
+use super::{SOON, TestCluster, wait_until};
+use lightning_invoice::Bolt11Invoice;
+use mux_proto::lndsim::v1::SetFlagsRequest;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::Preimage;
 use mux_testbed::ledger::{PaymentOutcome, PaymentRecord};
 use mux_testbed::payer::PaymentPlan;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use tokio::task::JoinHandle;
 
@@ -25,6 +28,23 @@ impl TestCluster {
         let payment_hash = preimage.payment_hash().0.to_vec().into();
         let request = AddInvoiceRequest { amount_msat: HOLD_AMOUNT_MSAT, payment_hash, ..Default::default() };
         self.cluster.replicas[0].client.add_invoice(request).await.unwrap().payment_request
+    }
+
+    pub async fn set_lnd_version(&self, lnd: usize, version: &str) {
+        let flags = SetFlagsRequest { version: Some(version.to_owned()), ..Default::default() };
+        self.cluster.lnds[lnd].control().set_flags(flags).await.unwrap();
+    }
+
+    /// Waits until the route hints of a new hold invoice name exactly these nodes.
+    pub async fn wait_hold_nodes(&self, lnds: &[usize]) {
+        let wanted: BTreeSet<_> = lnds.iter().map(|lnd| self.cluster.lnds[*lnd].node.0).collect();
+        wait_until(&format!("hold invoices name the nodes {lnds:?}"), || async {
+            let invoice: Bolt11Invoice = self.hold_invoice(&Preimage(rand::random())).await.parse().unwrap();
+            let hints = invoice.route_hints();
+            (BTreeSet::from_iter(hints.iter().map(|hint| hint.0[0].src_node_id.serialize())) == wanted)
+                .then_some(())
+        })
+        .await;
     }
 
     pub async fn accept_hold(&mut self, preimage: &Preimage) -> JoinHandle<PaymentRecord> {

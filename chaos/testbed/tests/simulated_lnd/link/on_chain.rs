@@ -164,3 +164,30 @@ async fn the_claim_of_an_equal_part_does_not_settle_a_part_whose_channel_lnd_has
     // The link verifies claims in the order of their channel ids.
     until("only the lost part is unresolved", || second.unresolved() == [(lost, true)]).await;
 }
+
+/// LND 0.22 stores the preimage of a settle that reaches the channel's link, and then claims without the interceptor.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_is_proved_although_lnd_does_not_deliver_its_htlc_from_the_chain() {
+    let rig = ClaimFixture::start(TestLnd::start().await, Arc::new(LocalConsensus::new(1, TIME))).await;
+    let (lnd, chan_id) = (&rig.lnd, ALIAS + 1);
+    rig.open_with_part(chan_id, 1, AMOUNT);
+    lnd.run(Command::SetStageLimit(SetStageLimitRequest {
+        chan_id,
+        limit: Stage::Sent.into(),
+        release_after_ms: 0,
+    }));
+    until("the peer has the preimage", || lnd.node.ledger().htlcs[0].preimage_revealed).await;
+    lnd.run(Command::ForceClose(ForceCloseRequest { chan_id, wait_for_block: true, ..Default::default() }));
+    // A new stream looks the HTLCs up at once.
+    for _ in 0..2 {
+        let lookups = || lnd.node.admitted_calls("/lnrpc.Lightning/PendingChannels");
+        let before = lookups();
+        lnd.run(Command::EndStream);
+        until("the link sees that the close is unconfirmed", || lookups() > before).await;
+    }
+    assert_eq!(rig.unresolved(), [(chan_id, false)], "such a channel may still need a force-close");
+    rig.mine(13);
+    lnd.run(Command::EndStream);
+    rig.until_proved(1).await;
+    assert_eq!((rig.unresolved(), lnd.node.ledger().htlcs[0].offers), (Vec::new(), 1));
+}

@@ -63,21 +63,14 @@ async fn subscribe(proxy: &Proxy, node: &RunningNode) -> Streaming<ChannelEventU
 }
 
 #[tokio::test]
-async fn shared_channel_events_outlast_a_lost_slot_and_end_when_lnd_restarts() {
+async fn shared_channel_events_end_when_the_slot_is_lost_or_lnd_restarts() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start(&node).await;
     wait_for_subscription(&node, 0).await;
-    // The second round shows that the proxy shares its events again after a restart.
-    for _ in 0..2 {
+    for fault in [Command::EndStream, Command::Restart(ctl::RestartRequest::default()), Command::EndStream] {
         let mut events = Box::pin(subscribe(&proxy, &node)).await;
-        interrupt(&node, Command::EndStream).await;
-        // The first opening confirms the proxy's new subscription, which must neither end nor repeat the old one.
-        for _ in 0..2 {
-            let opened = open_channel(&node).await;
-            assert_eq!(next_opened(&mut events).await, Some(opened));
-        }
-        interrupt(&node, Command::Restart(ctl::RestartRequest::default())).await;
-        assert_eq!(next_opened(&mut events).await, None, "a replica must notice the restart");
+        interrupt(&node, fault).await;
+        assert_eq!(next_opened(&mut events).await, None, "a replica must list the channels again");
     }
     proxy.stop().await;
 }

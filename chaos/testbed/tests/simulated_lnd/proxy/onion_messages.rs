@@ -1,18 +1,12 @@
-//! Who may use `OnionMessageService`, and with which LND.
+//! Who may use `OnionMessageService`.
 
 use super::{connect_to, start};
-use crate::support::{AuthenticatedChannel, SOON, WithMacaroon, channel_to, control, macaroon};
-use mux_proto::lndsim::v1::SetFlagsRequest;
+use crate::support::{AuthenticatedChannel, SOON, WithMacaroon, channel_to, macaroon};
 use mux_proto::mux::proxy::v1::onion_message_service_client::OnionMessageServiceClient;
-use mux_proto::mux::proxy::v1::{
-    ExchangeRequest, FindMessageRouteRequest, MessageTransport, SendMessageRequest, exchange_request,
-    exchange_response,
-};
+use mux_proto::mux::proxy::v1::{ExchangeRequest, FindMessageRouteRequest, SendMessageRequest};
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::{Config, RunningNode, Server};
 use muxd::proxy::Proxy;
-use tokio::time::timeout;
-use tokio_stream::StreamExt as _;
 use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
 
@@ -45,24 +39,4 @@ async fn every_call_needs_a_valid_macaroon_and_the_clusters_listener() {
         assert_eq!(codes(client).await, [Code::Unknown; 3]);
     }
     assert_eq!(codes(connect_to(&proxy, &node, 1).await).await, [Code::Unimplemented; 3]);
-}
-
-#[tokio::test]
-async fn an_old_lnd_is_recognized_without_a_peer_connection() {
-    let node = Server::start(Config::new("alice")).await.unwrap();
-    // The simulated LND still relays, so a connection would reveal no problem.
-    let flags = SetFlagsRequest { version: Some("0.20.3-beta".to_owned()), ..Default::default() };
-    control(&node).await.set_flags(flags).await.unwrap();
-    let proxy = start(&node).await;
-    let mut client = OnionMessageServiceClient::new(wait_authorized(&proxy, &node).await);
-    let attach = exchange_request::Kind::Attach(MessageTransport {
-        transport_key: vec![1; 32].into(),
-        request_path_key: hex::decode(node.identity_pubkey()).unwrap().into(),
-        ..Default::default()
-    });
-    let requests = tokio_stream::once(ExchangeRequest { kind: Some(attach) }).chain(tokio_stream::pending());
-    let mut responses = client.exchange(requests).await.unwrap().into_inner();
-    let first = timeout(SOON, responses.message()).await.unwrap().unwrap().unwrap();
-    let Some(exchange_response::Kind::Status(status)) = first.kind else { panic!("expected a status") };
-    assert!(status.problem.contains("upgrade it to 0.21"), "{status:?}");
 }

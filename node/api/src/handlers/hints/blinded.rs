@@ -5,20 +5,13 @@ use mux_proto::mux::v1::OfferPath;
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
-use muxd_front_node::NodeKind;
 use muxd_lightning::blinding::PaymentPath;
 use muxd_lightning::invoice::{Hint, Receivable};
 
 /// Each path enlarges the reply, and LND limits the bytes per second.
 const PATHS_MAX: usize = 6;
 
-const LND_REFUSAL: (&str, &str) =
-    ("LND forwards no blinded payments", "remove protocol.no-route-blinding from lnd.conf, and restart LND");
-
-const CLN_REFUSAL: (&str, &str) = (
-    "this Core Lightning cannot start again if it stops during a blinded payment",
-    "upgrade Core Lightning to 26.04 or later",
-);
+const REMEDY: &str = "remove protocol.no-route-blinding from lnd.conf, and restart LND";
 
 /// Selects like [`super::choose`] among the nodes that forward blinded HTLCs. It exceeds `count` if that makes the amount
 /// payable. A node whose link is moving counts as healthy behind a proxy, which holds its HTLCs meanwhile.
@@ -78,12 +71,10 @@ pub(in crate::handlers) fn report_refusal(
     if !refuses(facts, node) {
         return;
     }
-    let is_cln = facts.get(node).is_some_and(|known| known.kind == Some(NodeKind::Cln));
-    let (cause, remedy) = if is_cln { CLN_REFUSAL } else { LND_REFUSAL };
     if path.problem.is_empty() && state.active_front_nodes().all(|front| refuses(facts, &front.node)) {
-        path.problem = format!("no enabled front node forwards blinded payments: {remedy}");
+        path.problem = format!("no enabled front node forwards blinded payments: {REMEDY}");
     } else {
-        path.warnings.push(format!("{cause}, so invoices omit it: {remedy}"));
+        path.warnings.push(format!("LND forwards no blinded payments, so invoices omit it: {REMEDY}"));
     }
 }
 

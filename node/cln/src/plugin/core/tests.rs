@@ -243,17 +243,3 @@ fn a_flood_of_calls_for_onion_messages_does_not_block_other_calls() {
     }
     assert_eq!(outputs(&mut plugin).1[MESSAGE_CALLS_MAX]["method"], "getinfo");
 }
-
-#[test]
-fn a_blinded_htlc_is_never_held_on_a_version_that_would_crash_when_it_replays_it() {
-    for (version, expected) in
-        [("v25.09.3", &["cln:0 continue"][..]), ("v25.12.1", &["cln:0 continue"]), ("v26.04", &[])]
-    {
-        let mut plugin = Plugin::for_version(version);
-        let blinded = json!({ "short_channel_id": VIRTUAL, "payload": "030a0100" });
-        for message in [hook(0, &blinded), hook(1, &to(VIRTUAL))] {
-            plugin.handle_lightningd(&message.to_string());
-        }
-        assert_eq!(outputs(&mut plugin).0, expected, "{version}");
-    }
-}

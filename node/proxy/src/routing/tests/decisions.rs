@@ -66,10 +66,10 @@ fn a_channel_is_closed_in_time_until_the_htlc_is_settled_on_chain() {
     assert!(rig.closes().is_empty(), "the peer may be about to reconnect");
     rig.now += GRACE;
     assert_eq!((rig.closes(), rig.closes()), (vec![1], vec![]));
-    rig.router.end_close(rig.now, CHANNEL, &[]);
+    rig.router.end_close(rig.now, CHANNEL, &Default::default());
     rig.router.block(CLOSE_HEIGHT + 1);
     assert_eq!(rig.closes(), [1]);
-    rig.router.end_close(rig.now, CHANNEL, &[]);
+    rig.router.end_close(rig.now, CHANNEL, &Default::default());
     // After a restart, LND may not know the channel's id.
     rig.deliver(HtlcRequest { id: Some(HtlcId { chan_id: 0, htlc_id: 1 }), ..on_chain(ours(1)) });
     assert_eq!(rig.own_responses(), [(1, Settle)]);
@@ -77,6 +77,21 @@ fn a_channel_is_closed_in_time_until_the_htlc_is_settled_on_chain() {
     assert!(rig.closes().is_empty() && rig.router.is_settled_on_chain(key(1)));
     rig.router.block(EXPIRY + 144);
     assert_eq!(rig.router.kept_decisions().count(), 0);
+}
+
+#[test]
+fn the_attempts_to_close_end_when_the_channel_is_closed_although_lnd_does_not_deliver_the_htlc() {
+    let mut rig = RouterFixture::restarted([decision(1)]);
+    rig.router.block(CLOSE_HEIGHT);
+    rig.now += GRACE;
+    assert_eq!(rig.closes(), [1]);
+    let found = muxd_front_node::rescue::CloseFindings { is_on_chain: true, ..Default::default() };
+    rig.router.end_close(rig.now, CHANNEL, &found);
+    rig.router.block(CLOSE_HEIGHT + 1);
+    assert!(rig.closes().is_empty() && rig.router.is_settled_on_chain(key(1)));
+    // LND still delivers it if the settle never reached the channel's link.
+    rig.deliver(on_chain(ours(1)));
+    assert_eq!(rig.own_responses(), [(1, Settle)]);
 }
 
 #[test]

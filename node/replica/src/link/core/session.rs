@@ -4,6 +4,7 @@ use super::htlc_proposals::HTLCS_IN_FLIGHT_MAX;
 use super::stream::{ActiveSession, HtlcStage};
 use super::{HtlcId, LinkCore, LinkOutput, MonotonicMs, PendingProposal, REJECTED_RETRY_MS};
 use mux_raft::consensus::Committed;
+use mux_raft::machine::extension::CommandExtension;
 use mux_raft::machine::model::{FrontNode, HEIGHT_FRESH_MS};
 use mux_raft::machine::{Command, Rejection, Reply, State};
 use mux_raft::types::LogTimeMs;
@@ -146,7 +147,9 @@ impl LinkCore {
             tip: self.tip,
             inactive_channels: self.inactive_channels(state),
         };
-        let command = command.with_refusals(self.due_refusals());
+        let mut extension = CommandExtension::default();
+        (extension.refusals, extension.carries_holds) = (self.due_refusals(), self.hold_support_due(state));
+        let command = command.with_extension(extension);
         self.propose(PendingProposal::Report { stream: number }, command);
     }
 

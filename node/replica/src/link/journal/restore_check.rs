@@ -12,7 +12,7 @@ use mux_proto::mux::proxy::v1::{
 use mux_raft::machine::Command;
 use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand};
 use mux_raft::types::PaymentHash;
-use muxd_front_node::LndClient;
+use muxd_front_node::{LndClient, NodeKind};
 
 /// The proxy's limit for a cursor.
 const CURSOR_BYTES_MAX: usize = 64;
@@ -70,8 +70,9 @@ pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<
         for htlcs in pending.chunks(PENDING_PER_ENTRY_MAX) {
             propose(RecoveryCommand::NotePending { node, htlcs: htlcs.to_vec() }).await?;
         }
-        // The permission is optional, and the call needs the chain backend.
-        if client.kind().properties().carries_holds && client.has_unconfirmed_close().await.unwrap_or(true) {
+        // Core Lightning delivers the HTLCs of a closing channel at once. LND's call needs an optional permission and the
+        // chain backend.
+        if client.kind() == NodeKind::Lnd && client.has_unconfirmed_close().await.unwrap_or(true) {
             propose(RecoveryCommand::NoteClosing { node }).await?;
         }
     }

@@ -10,7 +10,7 @@ use mux_proto::routerrpc::{HtlcEvent, htlc_event::Event};
 use muxd_front_node::{EventSelection, LndClient, NodeKind, commitment, listing};
 use muxd_lightning::polling::idle_interval;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -22,9 +22,6 @@ const CHANNELS_INTERVAL: Duration = Duration::from_secs(30);
 /// Minimum interval between `ListChannels` calls, which batches channel events. The call is expensive with thousands of
 /// channels.
 const CHANNELS_DEBOUNCE: Duration = Duration::from_millis(50);
-
-/// The maximum number of remembered pending channels. Peers can announce channels that never confirm.
-const PENDING_CHANNELS_MAX: usize = 10_000;
 
 /// The last list, corrected by later events.
 #[derive(Default)]
@@ -83,13 +80,12 @@ pub(super) async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<F
             if let Ok(mut events) = answer {
                 // Changes from before the subscription was confirmed may have been missed.
                 changed.notify_one();
-                let mut pending = BTreeSet::new();
                 while let Ok(Some(event)) = events.message().await {
                     let is_applied = event.channel.as_ref().is_some_and(|change| known.lock().apply(change));
                     if is_applied {
                         flipped.notify_one();
                     }
-                    // LND 0.21 also sends an event for every commitment. Those need no `ListChannels` call.
+                    // LND also sends an event for every commitment. Those need no `ListChannels` call.
                     if event.r#type() != UpdateType::ChannelUpdate
                         && !(is_applied && known.lock().idle_interval().is_some())
                     {
@@ -97,7 +93,7 @@ pub(super) async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<F
                     }
                     let Some(change) = event.channel else { continue };
                     client.remember_point(&change);
-                    if let Some(update) = update_for(change, &mut pending) {
+                    if let Some(update) = commitment_in(change) {
                         let _ = updates.send(update).await;
                     }
                 }
@@ -138,15 +134,11 @@ async fn keep_listing(
         let took = asked_at.elapsed();
         if let Ok(channels) = listed {
             let Ok(permit) = updates.reserve().await else { return };
-            let (listing, lifetimes) =
-                (listing(&channels), channels.iter().map(|one| (one.chan_id, one.lifetime)).collect());
+            let listing = listing(&channels);
             known.lock().replace(channels);
             let usual_at = Instant::now() + CHANNELS_INTERVAL;
             let next_at = known.lock().idle_interval().map_or(usual_at, |interval| Instant::now() + interval);
-            permit.send(summarise(
-                &known.lock().channels,
-                Some(NewList { listing, lifetimes, asked_at, next_at }),
-            ));
+            permit.send(summarise(&known.lock().channels, Some(NewList { listing, asked_at, next_at })));
             let due = async { tokio::join!(sleep_until(usual_at), first_htlc(htlcs)) };
             tokio::select! {
                 () = changed.notified() => {}
@@ -168,26 +160,11 @@ async fn first_htlc(events: Option<Streaming<HtlcEvent>>) {
     while let Ok(Some(HtlcEvent { event: Some(Event::SubscribedEvent(_)), .. })) = events.message().await {}
 }
 
-/// Translates a channel event. `pending` has the channel points that this subscription has reported as pending.
-fn update_for(change: Changed, pending: &mut BTreeSet<String>) -> Option<FrontNodeUpdate> {
-    match change {
-        Changed::PendingOpenChannel(funding) => {
-            if pending.len() >= PENDING_CHANNELS_MAX {
-                pending.pop_first();
-            }
-            let txid: Vec<u8> = funding.txid.iter().rev().copied().collect();
-            pending.insert(format!("{}:{}", hex::encode(txid), funding.output_index));
-            None
-        }
-        Changed::OpenChannel(channel) => {
-            pending.remove(&channel.channel_point).then_some(FrontNodeUpdate::Opened(channel.chan_id))
-        }
-        Changed::UpdatedChannel(update) => {
-            let channel = update.channel.filter(|all| all.pending_htlcs.iter().any(|htlc| htlc.incoming))?;
-            Some(FrontNodeUpdate::Committed(channel.chan_id, commitment(&channel)))
-        }
-        _ => None,
-    }
+/// Returns the update for a commitment with incoming HTLCs.
+fn commitment_in(change: Changed) -> Option<FrontNodeUpdate> {
+    let Changed::UpdatedChannel(update) = change else { return None };
+    let channel = update.channel.filter(|all| all.pending_htlcs.iter().any(|htlc| htlc.incoming))?;
+    Some(FrontNodeUpdate::Committed(channel.chan_id, commitment(&channel)))
 }
 
 /// Returns the minimum interval between `ListChannels` calls, given the durations of the last two calls. The interval
@@ -259,23 +236,6 @@ mod tests {
             panic!("expected a channel update")
         };
         assert_eq!(room, InboundLiquidity { active: 2, inactive: 1, receivable_msat: 10_000 });
-    }
-
-    #[test]
-    fn a_channel_is_reported_as_opened_only_if_the_same_subscription_saw_it_pending() {
-        let funding = mux_proto::lnrpc::PendingUpdate {
-            txid: vec![1, 2].into(),
-            output_index: 3,
-            ..Default::default()
-        };
-        let channel = Channel { channel_point: "0201:3".into(), chan_id: 7, ..Default::default() };
-        let mut pending = BTreeSet::new();
-        assert!(update_for(Changed::OpenChannel(channel.clone()), &mut pending).is_none());
-        update_for(Changed::PendingOpenChannel(funding), &mut pending);
-        assert!(matches!(
-            update_for(Changed::OpenChannel(channel), &mut pending),
-            Some(FrontNodeUpdate::Opened(7))
-        ));
     }
 
     #[test]

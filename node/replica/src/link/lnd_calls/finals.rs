@@ -12,7 +12,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use mux_raft::types::{BlockHeight, NodePubkey};
-use muxd_front_node::{EventSelection, LndClient, LndError, ReplayScope, adapter};
+use muxd_front_node::{EventSelection, LndClient, LndError, NodeKind, adapter};
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(crate) enum HtlcUpdate {
     Event(HtlcEvent),
     /// A final resolution from a lookup.
     Final(HtlcId, FinalOutcome),
-    /// The HTLC went on chain after the node had stored its preimage.
+    /// The HTLC went on chain after the node had stored its preimage, so the node does not deliver it again.
     OnChain(HtlcId),
 }
 
@@ -150,12 +150,15 @@ impl ResolutionTracker<'_> {
             let is_recorded = record.is_some_and(|record| record.settled && !record.offchain);
             let is_unlisted = record.is_none() && !listed.contains(&id.chan_id);
             self.unlisted.extend(is_unlisted.then_some(id));
-            // One round is not enough: a cooperative close can begin just before the node records the last resolution.
-            let is_on_chain = is_recorded || (is_unlisted && was_unlisted.contains(&id));
-            if is_on_chain && client.kind().properties().replays == ReplayScope::Unanswered {
+            let is_settled = htlc.verdict == Some(Verdict::Settle);
+            let is_on_chain = is_settled
+                && (htlc.on_chain
+                    || is_recorded
+                    || (is_unlisted && is_closed(client, id, &was_unlisted).await));
+            if is_on_chain && !htlc.on_chain {
                 let _ = findings.send(HtlcUpdate::OnChain(id)).await;
             }
-            if is_recorded || (record.is_none() && htlc.on_chain && htlc.verdict == Some(Verdict::Settle)) {
+            if is_recorded || (record.is_none() && is_on_chain) {
                 let is_split = self.consensus.state().read(|state| has_part_in_other_channel(state, &htlc));
                 claims.push(OnChainClaim { htlc, is_recorded, is_split });
             }
@@ -167,6 +170,15 @@ impl ResolutionTracker<'_> {
         }
         self.claims.send_replace(claims);
         Ok(())
+    }
+}
+
+/// Returns whether the unlisted channel of an HTLC is on chain. LND also omits channels that still need a force-close.
+async fn is_closed(client: &LndClient, htlc: HtlcId, was_unlisted: &BTreeSet<HtlcId>) -> bool {
+    match client.kind() {
+        NodeKind::Lnd => client.is_close_confirmed(htlc.chan_id).await.unwrap_or(false),
+        // One round is not enough: a cooperative close can begin just before the node records the last resolution.
+        NodeKind::Cln => was_unlisted.contains(&htlc),
     }
 }
 

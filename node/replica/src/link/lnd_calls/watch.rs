@@ -58,8 +58,6 @@ pub(crate) enum FrontNodeUpdate {
     Tip(ChainTip),
     /// The peer of this channel signed a new commitment.
     Committed(u64, Commitment),
-    /// One event subscription reported this channel as pending and then as open.
-    Opened(u64),
     Channels {
         /// All ids of the active channels, including aliases.
         active: BTreeSet<u64>,
@@ -77,8 +75,6 @@ pub(crate) enum FrontNodeUpdate {
 pub(crate) struct NewList {
     /// The pending HTLCs.
     pub(crate) listing: ChannelSnapshot,
-    /// The id and `lifetime` of each channel.
-    pub(crate) lifetimes: Vec<(u64, i64)>,
     /// Time at which the list was requested.
     pub(crate) asked_at: Instant,
     /// The time by which the next list will be requested.

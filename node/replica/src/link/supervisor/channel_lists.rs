@@ -3,6 +3,11 @@
 use super::Supervisor;
 use crate::link::reach::{ChannelList, ListedChannel};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The time for a proposal to commit.
+const VERIFY_RETRY: Duration = Duration::from_secs(1);
 
 impl Supervisor {
     pub(super) fn publish_channels(&mut self, channels: Arc<[ListedChannel]>) {
@@ -22,21 +27,15 @@ impl Supervisor {
         }
     }
 
+    /// Until the cluster records which nodes carry hold invoices, each new channel needs an entry of its own.
     pub(super) fn verify_channels(&mut self) {
-        let (node, now, channels) = (self.parts.front.node, self.now(), &mut self.channels);
-        // Skip the check without a quorum: the applied state may lack channels that other replicas have verified.
-        let check = |state: &_| self.raft.quorum.then(|| channels.check(node, state, now)).flatten();
-        let Some(check) = self.parts.consensus.state().read(check) else { return };
-        if let Some(command) = check.command {
+        if self.held_since.is_some()
+            && self.raft.quorum
+            && Instant::now() >= self.verify_at
+            && let Some(command) = self.with_core(|core, state, _| core.verification_due(state))
+        {
+            self.verify_at = Instant::now() + VERIFY_RETRY;
             self.jobs.try_propose(command);
-        }
-        self.metrics.unverified_channels(check.unverified);
-        for chan_id in check.newly_unverified {
-            tracing::warn!(
-                front_node = %self.parts.front.alias, chan_id,
-                "hold invoices cannot be paid through this channel, because LND may have restarted while it was \
-                 opening; restart LND once to allow them"
-            );
         }
     }
 

@@ -17,7 +17,6 @@ use mux_raft::machine::model::InvoiceKind;
 use mux_raft::trace;
 use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, ReplicaId};
 use muxd_common::task;
-use muxd_front_node::BackendProperties;
 use muxd_front_node::LndClient;
 use muxd_front_node::stream::AnswerSender;
 use muxd_lightning::htlc::{HtlcAction, HtlcRequest, Resolution};
@@ -257,7 +256,8 @@ impl JobSpawner {
     /// An HTLC that needs a discount gets a task of its own, so that it delays no other.
     pub(super) fn screen(
         &self,
-        node: (NodePubkey, BackendProperties),
+        node: NodePubkey,
+        bars_holds: bool,
         client: Option<LndClient>,
         jobs: Vec<ScreenJob>,
     ) {
@@ -266,7 +266,9 @@ impl JobSpawner {
         let (blocking, events) = (self.blocking.clone(), self.events.clone());
         task::spawn(async move {
             let screening = blocking
-                .run(BlockingWork::Screen, move || screen_all(node, jobs, &*screener, &*consensus))
+                .run(BlockingWork::Screen, move || {
+                    screen_all(node, bars_holds, jobs, &*screener, &*consensus)
+                })
                 .await;
             // If the job panicked, its HTLCs get no response. LND replays them on the next stream.
             let Ok(ScreenedBatch { done, underpaid }) = screening else { return };
@@ -278,7 +280,7 @@ impl JobSpawner {
             for (number, htlc, underpaid) in underpaid {
                 let (discounts, client, events) = (discounts.clone(), client.clone(), events.clone());
                 task::spawn(async move {
-                    let result = discounts.check(&client, node.0, underpaid).await;
+                    let result = discounts.check(&client, node, underpaid).await;
                     let _ = events.send(JobResult::Screened(vec![(number, htlc, result)])).await;
                 });
             }
@@ -342,7 +344,8 @@ impl JobSpawner {
 }
 
 fn screen_all(
-    (node, backend): (NodePubkey, BackendProperties),
+    node: NodePubkey,
+    bars_holds: bool,
     jobs: Vec<ScreenJob>,
     screener: &dyn HtlcScreener,
     consensus: &dyn Consensus,
@@ -372,7 +375,7 @@ fn screen_all(
             // An invoice whose preimage the application supplied has the same terms as a hold invoice.
             if let Screened::Offer(part) = &screened
                 && part.terms.kind == InvoiceKind::Hold
-                && !backend.carries_holds
+                && bars_holds
                 && cell.find_invoice(&part.hash)?.is_none_or(|found| found.invoice.needs_preimage())
             {
                 return Ok(ScreenResult::Barred);

@@ -73,10 +73,6 @@ impl LinkMetrics {
     }
 
     /// Records the number of channels that may not carry hold invoices.
-    pub(super) fn unverified_channels(&self, channels: usize) {
-        gauge!("mux_front_node_unverified_channels", "node" => self.node.clone()).set(channels as f64);
-    }
-
     /// Counts an attempt to open the stream as a reconnect, except for the first attempt.
     pub(super) fn opening(&mut self) {
         if std::mem::replace(&mut self.opened, true) {

@@ -67,7 +67,8 @@ impl Supervisor {
             }
         }
         if !screen.is_empty() {
-            self.jobs.screen((self.parts.front.node, self.core.backend), self.client.clone(), screen);
+            let bars_holds = self.with_core(|core, state, _| core.bars_holds(state));
+            self.jobs.screen(self.parts.front.node, bars_holds, self.client.clone(), screen);
         }
     }
 

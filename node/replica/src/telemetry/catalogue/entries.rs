@@ -253,11 +253,6 @@ pub const CATALOGUE: &[Metric] = &[
         "1 once this replica has connected to a front node; `kind` is lnd or cln",
     ),
     gauge(
-        "mux_front_node_unverified_channels",
-        &["node"],
-        "Channels that may not carry hold invoices until LND restarts, because LND may have restarted while they were opening",
-    ),
-    gauge(
         "mux_link_unoffered_htlcs",
         &["node"],
         "HTLCs for this cluster that are pending in LND but not delivered to the interceptor, so no replica can settle or fail them",

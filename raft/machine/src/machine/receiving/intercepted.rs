@@ -6,7 +6,6 @@
 use super::ReceivingHandler;
 use super::junk_parts::{JoinPlan, Misfit};
 use super::sets::SetFailure;
-use crate::machine::channels::is_channel_verified;
 use crate::machine::command::ProposedHtlc;
 use crate::machine::internal::refused;
 use crate::machine::level;
@@ -172,10 +171,7 @@ impl ReceivingHandler<'_> {
             self.check_only_set(invoice, proposed, most_msat)?;
             None
         };
-        if invoice.needs_preimage()
-            && !undetermined
-            && !is_channel_verified(self.channels, &key.node, key.chan_id)
-        {
+        if invoice.needs_preimage() && !undetermined && !self.holds.admit(&key.node, key.chan_id) {
             return Err(JoinRefusal::Temporary(TemporaryCause::GateClosed));
         }
         let completes = plan.as_ref().is_some_and(|plan| plan.completes);

@@ -6,7 +6,6 @@ use mux_proto::mux::v1::FrontNodeOverview;
 use mux_raft::machine::State;
 use mux_raft::machine::model::SESSION_FRESH_MS;
 use mux_raft::types::{NodePubkey, ReplicaId};
-use muxd_front_node::untested_version;
 use muxd_replica::link::FrontNodeView;
 
 /// The problem of a node whose links report no error.
@@ -134,7 +133,7 @@ pub(in crate::handlers) fn outage_cause(outage: &str, has_proxy: bool) -> Option
 /// The version comes from `GetInfo`, which every link's macaroon permits, and which a proxy passes on.
 pub(in crate::handlers) fn version_notes(views: &[FrontNodeView]) -> Vec<String> {
     let note = |view: &FrontNodeView| {
-        let (alias, version) = (&view.alias, untested_version(&view.version)?);
+        let (alias, version) = (&view.alias, view.release.as_ref()?.untested()?);
         Some(format!(
             "{alias} runs {version}. The guarantees depend on how the node replays HTLCs, and are not tested there: see \
              docs/promises.md#backends."

@@ -88,23 +88,12 @@ entries! {
     .needs(&[Need::Quorum])
     .alert(10 * MINUTE, &[Label::Node], "{job}: incomplete payments use their whole share of the HTLC slots on a channel of LND {node}")
     .query("max by (job, namespace, node) (max_over_time(mux_channels_under_pressure[2m])) > 0");
-
-    CHANNEL_UNVERIFIED = Entry::warning("MuxChannelUnverified", &[Area::Channels], "Restart that LND once, while it has no pending channel.")
-        .needs(&[Need::Reports])
-        .alert(15 * MINUTE, &[Label::Node], "{job}: LND {node} has a channel that cannot carry hold invoices until LND restarts")
-        .old_query("max by (job, namespace, node) (mux_front_node_unverified_channels) > 0");
 }
 
 pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|_, facts| without_node(facts)),
     Check::Replica(|context, _| of_health(context)),
     Check::Cluster(|_, facts| facts.nodes.iter().flat_map(of_proxy).collect()),
-    Check::Metric("mux_front_node_unverified_channels", Condition::Above(0.0), |node, _| {
-        let summary = format!(
-            "A channel of {node} cannot carry hold invoices, because LND may have restarted while it was opening."
-        );
-        CHANNEL_UNVERIFIED.raise(summary).about(Label::Node, node)
-    }),
     Check::Metric("mux_channels_under_pressure", Condition::Above(0.0), |node, _| {
         let summary = format!(
             "Multi-part payments can fail on a channel of {node}, because incomplete payments use their whole share of its \
