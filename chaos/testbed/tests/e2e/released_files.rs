@@ -21,16 +21,16 @@ const TIME_DEPENDENT: [&str; 3] = ["settle_deadline_ms", "spent_msat", "left_msa
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fixtures_of_every_release_are_restored() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../node/tests/fixtures");
-    for release in ["0.9.0"].map(|version| fixtures.join(version)) {
+    for release in ["0.9.0", "0.10.0"].map(|version| fixtures.join(version)) {
         restore(&release).await;
     }
 }
 
 /// With `MUX_WRITE_FIXTURES`, the files stay in that directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a directory with the muxd and demo of version 0.9.0 in MUX_TEST_PROGRAMS_0_9"]
+#[ignore = "needs a directory with the muxd and demo of version 0.10.0 in MUX_TEST_PROGRAMS_0_10"]
 async fn new_files_of_the_previous_release_are_restored() {
-    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_9").expect("set MUX_TEST_PROGRAMS_0_9"));
+    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_10").expect("set MUX_TEST_PROGRAMS_0_10"));
     let temporary = tempfile::tempdir().unwrap();
     let files =
         std::env::var_os("MUX_WRITE_FIXTURES").map_or_else(|| temporary.path().join("files"), PathBuf::from);

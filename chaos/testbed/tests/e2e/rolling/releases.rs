@@ -1,4 +1,4 @@
-//! Rolling upgrades from the programs of 0.8.0 and 0.9.0, while an application receives and pays.
+//! Rolling upgrades from the programs of 0.8.0, 0.9.0 and 0.10.0, while an application receives and pays.
 
 use super::{SOME, end, follows, rises_to};
 use crate::applications::json_client::{JsonClient, text};
@@ -19,7 +19,7 @@ const ADD_INVOICE: &str = "mux.v1.InvoiceService/AddInvoice";
 macro_rules! tests_of_release {
     ($module:ident, $variable:literal, $level:literal) => {
         mod $module {
-            fn programs() -> std::path::PathBuf {
+            pub(super) fn programs() -> std::path::PathBuf {
                 std::env::var_os($variable).expect(concat!("set ", $variable)).into()
             }
 
@@ -46,28 +46,29 @@ macro_rules! tests_of_release {
 
 tests_of_release!(from_0_8, "MUX_TEST_PROGRAMS_0_8", 12);
 tests_of_release!(from_0_9, "MUX_TEST_PROGRAMS_0_9", 13);
+tests_of_release!(from_0_10, "MUX_TEST_PROGRAMS_0_10", 14);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the muxd and demo of 0.9.0"]
+#[ignore = "needs the muxd and demo of 0.10.0"]
 async fn with_a_hold_the_previous_release_takes_over_again_and_is_upgraded_a_second_time() {
-    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_9").expect("set MUX_TEST_PROGRAMS_0_9"));
+    let old = from_0_10::programs();
     let mut world = Box::pin(start_old(&old)).await;
-    rises_to(&world, 13).await;
+    rises_to(&world, 14).await;
     let shop = add_shop(&world).await;
     let order = json!({ "amount_msat": 50_000, "idempotency_key": "order-1" });
     let ordered = shop.call(ADD_INVOICE, order.clone()).await;
     let load = BackgroundPayments::start(&world);
     let (old_demo, new_demo) = (old.join("demo"), PathBuf::from(env!("CARGO_BIN_EXE_demo")));
-    let held = StartOptions { level_hold: Some(13), ..StartOptions::default() };
+    let held = StartOptions { level_hold: Some(14), ..StartOptions::default() };
     let steps = [
-        ("the upgrade with a hold", held.clone(), &new_demo, json!("0.9.0")),
+        ("the upgrade with a hold", held.clone(), &new_demo, json!("0.10.0")),
         (
             "the rollback",
             StartOptions { binary: Some(old.join("muxd")), ..held.clone() },
             &old_demo,
             Value::Null,
         ),
-        ("the second upgrade", held, &new_demo, json!("0.9.0")),
+        ("the second upgrade", held, &new_demo, json!("0.10.0")),
     ];
     for (number, (step, start_as, demo, rollback)) in (1..).zip(steps) {
         world.step(step);
@@ -83,7 +84,7 @@ async fn with_a_hold_the_previous_release_takes_over_again_and_is_upgraded_a_sec
         }
         wait_until("the status shows whether a rollback is possible", || async {
             let status = world.json(0, &["status"]).await;
-            assert_eq!(status["feature_level"], 13, "{step}");
+            assert_eq!(status["feature_level"], 14, "{step}");
             (status["rollback_version"] == rollback).then_some(())
         })
         .await;
@@ -94,6 +95,37 @@ async fn with_a_hold_the_previous_release_takes_over_again_and_is_upgraded_a_sec
     Box::pin(restart_all(&mut world, &load, &StartOptions::default())).await;
     rises_to(&world, COMMAND_FORMAT).await;
     assert_eq!(world.json(0, &["status"]).await["rollback_version"], Value::Null);
+    load.stop().await;
+    world.check_ledger().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the muxd and demo of 0.10.0"]
+async fn the_previous_release_with_an_old_lnd_is_stopped_by_the_charts_guard_or_upgraded_without_the_level() {
+    let mut world = Box::pin(start_old(&from_0_10::programs())).await;
+    rises_to(&world, 14).await;
+    let former = world.cluster.replicas[0].dir.join("muxd.toml");
+    let names = ["mux-0", "mux-1", "mux-2"];
+    let guard =
+        [&["member", "want", "--statefulset", "mux", "--former", former.to_str().unwrap()], &names[..]]
+            .concat();
+    for (version, is_refused) in [("0.21.6-beta", true), ("0.21.7-beta", false), ("0.21.2-beta", true)] {
+        world.set_lnd_version(BOB, version).await;
+        wait_until(&format!("the guard knows of {version}"), || async {
+            let output = world.try_cli(0, &guard).await;
+            let refusal = !output.done() && output.err.contains("too old for version 0.11.0: bob.");
+            if is_refused { refusal } else { output.done() }.then_some(())
+        })
+        .await;
+    }
+    world.cli(0, &[&guard[..], &["--allow-old-nodes"]].concat()).await;
+
+    world.step("the replicas are upgraded anyway, and the level waits");
+    let load = BackgroundPayments::start(&world);
+    Box::pin(restart_all(&mut world, &load, &StartOptions::default())).await;
+    world.cluster.until_status_has(0, "14; rises to 15 when every enabled front node", SOON).await.unwrap();
+    world.set_lnd_version(BOB, "0.22.0-beta").await;
+    rises_to(&world, COMMAND_FORMAT).await;
     load.stop().await;
     world.check_ledger().await;
 }
@@ -192,7 +224,7 @@ async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf, level: u16) {
     let causes: &[_] = if level == 12 {
         &["unknown store format 2"]
     } else {
-        &["upgrade this replica", "unknown format 14"]
+        &["upgrade this replica", "unknown format 15"]
     };
     for is_killed in [true, false] {
         if is_killed {
