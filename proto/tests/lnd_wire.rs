@@ -180,7 +180,7 @@ fn node_info_wallet_state_and_block_epochs_are_decoded_from_lnds_wire_format() {
         number(6, 812_345),
         block(8, "00ff"),
         number(9, 1),
-        number(10, 1), // testnet, which is not read
+        number(99, 1), // a field of a later version
         block(12, "02ab@alice:9735"),
         number(13, 1_700_000_000),
         block(14, "0.21.2-beta commit=v0.21.2-beta"),
@@ -208,7 +208,8 @@ fn node_info_wallet_state_and_block_epochs_are_decoded_from_lnds_wire_format() {
         #[allow(deprecated, reason = "LND still sets it")]
         chains: vec![Chain { chain: "bitcoin".into(), network: "mainnet".into() }],
         synced_to_graph: true,
-        features: [(25, mux_proto::lnrpc::Feature { ..Default::default() })].into(),
+        features: [(25, mux_proto::lnrpc::Feature { name: "route-blinding".into(), ..Default::default() })]
+            .into(),
         require_htlc_interceptor: true,
         store_final_htlc_resolutions: true,
         wallet_synced: true,
@@ -252,7 +253,7 @@ fn channel_bytes() -> Vec<u8> {
         number(5, 1_000_000),
         number(6, 400_000),
         number(7, 590_000),
-        number(8, 2_810), // commit_fee, which is not read
+        number(8, 2_810),
         number(11, 250),
         number(14, 77),
         block(15, htlc.concat()),
@@ -289,6 +290,7 @@ fn channel() -> Channel {
         capacity: 1_000_000,
         local_balance: 400_000,
         remote_balance: 590_000,
+        commit_fee: 2_810,
         unsettled_balance: 250,
         total_satoshis_received: 0,
         num_updates: 77,
