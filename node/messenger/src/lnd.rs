@@ -28,7 +28,8 @@ const NO_FEATURE: &str = "LND does not support onion messages: upgrade it to 0.2
 const NO_SLOT: &str = "LND refuses new peers without a channel, probably because its slots for them are full: raise \
     num-restricted-slots in lnd.conf, and restart LND";
 const NO_RELAY: &str = "LND does not relay onion messages from peers without a channel: set \
-    protocol.onion-msg-relay-all=true in lnd.conf, and restart LND. If it is set, raise protocol.onion-msg-global-kbps";
+    protocol.onion-msg-relay-all=true in lnd.conf, remove any protocol.onion-msg-freebie-* options, and restart LND. \
+    If it is set, raise protocol.onion-msg-global-kbps";
 const CLOSED: &str = "the proxy lost its peer connection to LND and is reconnecting: if this continues, check LND's log, \
     and that only one proxy uses this LND";
 

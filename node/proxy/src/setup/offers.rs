@@ -10,6 +10,13 @@ use std::collections::HashMap;
 /// LND's default for `num-restricted-slots`.
 const DEFAULT_SLOTS: u64 = 100;
 
+const ADD_RELAY_ALL: &str =
+    "add protocol.onion-msg-relay-all=true to the section [protocol] of lnd.conf, and restart LND";
+
+/// The proxy has no channel, so it would share that one allowance with all strangers.
+const REPLACE_FREEBIE: &str = "replace protocol.onion-msg-freebie-kbps and protocol.onion-msg-freebie-burst-bytes with \
+    protocol.onion-msg-relay-all=true in lnd.conf, and restart LND, which does not start with both";
+
 #[derive(Debug)]
 pub(super) struct OfferSettings {
     /// The address at which this machine reaches LND's port for peers.
@@ -32,13 +39,14 @@ impl OfferSettings {
 
     fn of(options: &HashMap<String, String>, is_announced: bool) -> Self {
         let value = |key: &str| options.get(key).map_or("", String::as_str);
+        let has_freebie = value("protocol.onion-msg-freebie-kbps").parse::<u64>().is_ok_and(|kbps| kbps > 0);
         let findings = [
             (value("nolisten") == "true", "remove nolisten, because the proxy connects as a peer"),
             (value("protocol.no-onion-messages") == "true", "remove protocol.no-onion-messages"),
             (value("protocol.no-route-blinding") == "true", "remove protocol.no-route-blinding"),
             (
                 value("protocol.onion-msg-relay-all") != "true",
-                "add protocol.onion-msg-relay-all=true to the section [protocol] of lnd.conf, and restart LND",
+                if has_freebie { REPLACE_FREEBIE } else { ADD_RELAY_ALL },
             ),
             (
                 value("num-restricted-slots").parse::<u64>().is_ok_and(|slots| slots <= DEFAULT_SLOTS),
@@ -96,6 +104,14 @@ mod tests {
             ("num-restricted-slots", "100"),
         ] {
             assert!(matches!(&advice(change, true)[..], [one] if one.contains(change.0)), "{change:?}");
+        }
+    }
+
+    #[test]
+    fn the_advice_to_relay_all_messages_removes_the_options_that_exclude_it() {
+        for (kbps, expected) in [("0", ADD_RELAY_ALL), ("64", REPLACE_FREEBIE)] {
+            let options = HashMap::from([("protocol.onion-msg-freebie-kbps".to_owned(), kbps.to_owned())]);
+            assert_eq!(OfferSettings::of(&options, true).advice, [expected]);
         }
     }
 
