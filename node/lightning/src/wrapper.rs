@@ -15,7 +15,7 @@ use mux_machine::machine::sending::ORDER_BYTES_MAX;
 use muxd_common::input::foreign_invoice::{BLINDED_PATH_TAG, ForeignInvoice};
 use rand::RngCore;
 use secp256k1::{PublicKey, SECP256K1, SecretKey};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The blocks that may be mined during a payment. LND adds none for blinded paths, and CLN's invoices have no margin.
@@ -61,6 +61,8 @@ pub enum WrapError {
         bytes: usize,
         /// The limit for that path.
         bytes_max: usize,
+        /// The number of its hops.
+        hops: usize,
     },
     /// BOLT 11 cannot express the invoice.
     #[error("the invoice's amount or creation time is out of range")]
@@ -68,13 +70,18 @@ pub enum WrapError {
 }
 
 impl WrapError {
-    /// Returns the message for a payer who sent this note. It mentions the note only if that can be the cause.
+    /// Returns the message for a payer who sent this note. It blames the note if that can be the cause.
     #[must_use]
     pub fn explain(&self, note: &str) -> String {
         match self {
-            Self::PathTooLong { bytes, bytes_max } if *bytes <= bytes_max + note.len() => {
+            // LND puts the note, with its type and length, into the last hop, and pads all others to the same size.
+            &Self::PathTooLong { bytes, bytes_max, hops }
+                if !note.is_empty() && bytes <= bytes_max + hops * (note.len() + 2) =>
+            {
+                let note_max = note.len().saturating_sub(bytes.saturating_sub(bytes_max).div_ceil(hops));
                 format!(
-                    "{self}. Some receivers copy the note into their paths, so a shorter note may also help"
+                    "the invoice's payment paths have {bytes} bytes and LND reads at most {bytes_max}, probably because \
+                     the receiver copies the note into them: shorten the note to {note_max} bytes or fewer, or leave it out"
                 )
             }
             _ => self.to_string(),
@@ -127,19 +134,13 @@ pub fn with_paths(invoice: &ForeignInvoice, positions: &[usize], rng: &mut impl 
     sign(raw, rng)
 }
 
-/// Returns whether paths, given by their first node and blinded keys, share only first nodes and last hops.
+/// Returns whether paths, given by their first node and blinded keys, share only first nodes.
 ///
-/// LND merges all paths into one graph, and panics if its route through them has more hops than the path it ends on.
+/// LND merges all paths into one graph. Version 0.22 refuses the whole invoice otherwise, and 0.21 can panic.
 #[must_use]
 pub fn are_separate<K: Ord>(paths: &[Vec<K>]) -> bool {
-    let mut roles = BTreeMap::new();
-    paths.iter().all(|keys| {
-        keys.iter().enumerate().all(|(at, key)| {
-            let (is_first, is_last) = (at == 0, at > 0 && at + 1 == keys.len());
-            let earlier = roles.insert(key, (is_first, is_last));
-            earlier.is_none_or(|role| role == (is_first, is_last) && (is_first || is_last))
-        })
-    })
+    let mut seen: BTreeSet<_> = paths.iter().filter_map(|keys| keys.first()).collect();
+    paths.iter().flat_map(|keys| keys.iter().skip(1)).all(|key| seen.insert(key))
 }
 
 fn keys(path: &PaymentPath) -> Vec<PublicKey> {
@@ -220,7 +221,7 @@ fn encode(path: &PaymentPath) -> Result<Vec<Fe32>, WrapError> {
     }
     let bytes_max = if path.hops.len() == 1 { SINGLE_HOP_BYTES_MAX } else { FIELD_BYTES_MAX };
     if bytes.len() > bytes_max {
-        return Err(WrapError::PathTooLong { bytes: bytes.len(), bytes_max });
+        return Err(WrapError::PathTooLong { bytes: bytes.len(), bytes_max, hops: path.hops.len() });
     }
     Ok(field(BLINDED_PATH_TAG, &bytes.into_iter().bytes_to_fes().collect::<Vec<_>>()))
 }

@@ -173,7 +173,7 @@ async fn setup_says_why_the_plugin_is_not_loaded_after_a_restart(backend: Backen
 }
 
 /// Runs `muxd setup` in the working directory `cwd`, which is below the network's.
-async fn set_up(network: &Network, cwd: &str, flags: &[&str]) -> CommandOutput {
+pub(super) async fn set_up(network: &Network, cwd: &str, flags: &[&str]) -> CommandOutput {
     let (cwd, demo) = (network.dir.0.path().join(cwd), network.cluster.options().executable.path());
     fs::create_dir_all(&cwd).unwrap();
     let mut arguments = vec![OsStr::new("-C"), cwd.as_os_str(), demo.as_os_str()];

@@ -5,6 +5,7 @@ mod customer;
 mod discounts;
 mod faults;
 mod gossip;
+mod of_lnd;
 mod paying;
 mod reachability;
 mod receiving;

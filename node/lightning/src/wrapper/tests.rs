@@ -24,6 +24,12 @@ fn path(sizes: &[usize]) -> PaymentPath {
     }
 }
 
+/// Returns a path over the nodes with these keys.
+fn over(bytes: &[u8]) -> PaymentPath {
+    let hops = bytes.iter().map(|byte| BlindedHop { node_id: key(*byte), encrypted_data: vec![1] }).collect();
+    PaymentPath { first_node: key(bytes[0]), hops, ..path(&[]) }
+}
+
 fn invoice(paths: Vec<PaymentPath>) -> BlindedInvoice {
     let (hash, amount_msat) = (PaymentHash([5; 32]), Msat(12_345));
     BlindedInvoice { hash, amount_msat, created_at_s: 1_000, expiry_s: 7_200, paths, allows_mpp: true }
@@ -88,14 +94,24 @@ fn an_unusable_path_is_skipped_and_causes_an_error_if_it_is_the_only_path() {
 }
 
 #[test]
-fn the_error_for_eclairs_default_paths_names_their_length_and_mentions_only_a_note_that_could_explain_it() {
+fn the_error_for_eclairs_default_paths_names_their_length_and_its_option() {
     let error = wrapped(&invoice(vec![path(&[54, 54, 54, 54, 226]); 2])).unwrap_err();
-    assert_eq!(error, WrapError::PathTooLong { bytes: 674, bytes_max: 639 });
-    for (note_bytes, is_mentioned) in [(0, false), (34, false), (35, true)] {
-        let text = error.explain(&"x".repeat(note_bytes));
-        assert!(text.contains("674 bytes") && text.contains("note") == is_mentioned, "{text}");
+    assert_eq!(error, WrapError::PathTooLong { bytes: 674, bytes_max: 639, hops: 5 });
+    for note in ["", "1234"] {
+        let text = error.explain(note);
+        assert!(text.contains("674 bytes") && text.contains("eclair") && !text.contains("note"), "{text}");
     }
     assert!(wrapped(&invoice(vec![path(&[54, 54, 54, 226])])).is_ok(), "the remedy should work");
+}
+
+#[test]
+fn the_error_for_a_note_in_every_hop_names_the_longest_note_that_fits() {
+    let with_note = |bytes: usize| wrapped(&invoice(vec![path(&[147 + bytes; 3])]));
+    assert!(with_note(11).is_ok());
+    for bytes in [12, 24, 64] {
+        let text = with_note(bytes).unwrap_err().explain(&"x".repeat(bytes));
+        assert!(text.contains("shorten the note to 11 bytes") && !text.contains("eclair"), "{text}");
+    }
 }
 
 #[test]
@@ -116,22 +132,17 @@ fn a_wrapper_with_many_paths_stays_200_bytes_below_the_payment_size_limit() {
 
 #[test]
 fn a_subset_of_the_paths_keeps_the_other_terms() {
-    let all = wrapped(&invoice(vec![path(&[1, 1]), path(&[2, 2]), path(&[3, 3])])).unwrap();
+    let all = wrapped(&invoice(vec![over(&[1, 2]), over(&[1, 3]), over(&[1, 4])])).unwrap();
     let some: ForeignInvoice = with_paths(&all, &[0, 2], &mut StdRng::seed_from_u64(2)).parse().unwrap();
-    let expected = wrapped(&invoice(vec![path(&[1, 1]), path(&[3, 3])])).unwrap();
+    let expected = wrapped(&invoice(vec![over(&[1, 2]), over(&[1, 4])])).unwrap();
     assert_eq!(*some, *expected);
 }
 
 #[test]
 fn a_path_that_crosses_an_earlier_one_is_skipped() {
-    let over = |bytes: &[u8]| PaymentPath {
-        first_node: key(bytes[0]),
-        hops: bytes.iter().map(|byte| BlindedHop { node_id: key(*byte), encrypted_data: vec![1] }).collect(),
-        ..path(&[])
-    };
     let kept = |second| wrapped(&invoice(vec![over(&[1, 2, 3]), over(second)])).unwrap().blinded_paths.len();
-    let crossing: [&[u8]; 5] = [&[1, 4, 2, 5], &[1, 2], &[3, 4], &[4, 1], &[4, 3, 5]];
-    assert_eq!(crossing.map(kept), [1; 5]);
-    let separate: [&[u8]; 3] = [&[1, 4, 5], &[4, 3], &[1]];
+    let crossing: [&[u8]; 7] = [&[1, 4, 2, 5], &[1, 2], &[3, 4], &[4, 1], &[4, 3, 5], &[4, 3], &[1, 2, 3]];
+    assert_eq!(crossing.map(kept), [1; 7]);
+    let separate: [&[u8]; 3] = [&[1, 4, 5], &[4, 5], &[1]];
     assert_eq!(separate.map(kept), [2; 3]);
 }

@@ -58,7 +58,7 @@ async fn cln_refuses_a_request(net: &OfferNetwork) {
 async fn ldk_has_long_paths(net: &OfferNetwork) {
     net.network.step("the cluster reports that a long note makes LDK's paths too long for LND");
     let reason = refused_fetch(net, net.near.offer(PRICE_MSAT), "x".repeat(512)).await;
-    assert!(reason.contains("LND reads at most") && reason.contains("shorter note"), "{reason}");
+    assert!(reason.contains("LND reads at most") && reason.contains("shorten the note"), "{reason}");
 }
 
 async fn an_offer_expires(net: &OfferNetwork) {
