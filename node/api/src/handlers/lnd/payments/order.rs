@@ -49,8 +49,13 @@ struct Terms {
 impl Terms {
     fn of_invoice(context: &Context, request: &SendPaymentRequest, given: Msat) -> Result<Self, Status> {
         let refuse = |text: &str| Err(Status::unknown(text));
-        if !request.payment_hash.is_empty() {
-            return refuse("payment_hash and payment_request cannot appear together");
+        let details = [
+            ("dest", !request.dest.is_empty()),
+            ("payment_hash", !request.payment_hash.is_empty()),
+            ("final_cltv_delta", request.final_cltv_delta != 0),
+        ];
+        if let Some((field, _)) = details.into_iter().find(|(_, is_set)| *is_set) {
+            return refuse(&format!("{field} and payment_request cannot appear together"));
         }
         let invoice = parse(context.config.network, &request.payment_request)?;
         let valid_until_s =
