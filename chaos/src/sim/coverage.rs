@@ -168,6 +168,7 @@ conditions! {
     SendFenced Required "the fence ended an attempt whose request LND had not recorded",
     SendExpired Required "LND refused a send request because its macaroon had expired",
     SendCanceled Required "an attempt was cancelled because its caller or its sender had disconnected",
+    SendCanceledByCaller InMany "a payment failed after its caller had canceled it",
     SendAbandoned InMany "a payment stayed INITIATED until LND was restarted",
     SenderKilled Required "a replica was killed between the commit of an attempt and its request",
     SenderPaused Required "a replica was paused between the commit of an attempt and its request",

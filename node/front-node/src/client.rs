@@ -18,7 +18,7 @@ pub(super) use channel_points::ChannelPoints;
 pub use clock_calls::check_time_caveat;
 pub use journal_calls::JournalReader;
 pub use payment_calls::{
-    CAP_REPORT, HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal, settled_msat,
+    CAP_REPORT, END_CALL, HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal, settled_msat,
 };
 
 use super::error::{LndError, PROXY_REFUSES, Refusal};

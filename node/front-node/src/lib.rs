@@ -52,7 +52,9 @@ mod verified_nodes;
 pub use client::{
     ALONE, EventSelection, FEWER_EVENTS, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED,
 };
-pub use client::{CAP_REPORT, HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal, settled_msat};
+pub use client::{
+    CAP_REPORT, END_CALL, HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal, settled_msat,
+};
 pub use client::{JournalReader, check_time_caveat};
 pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};

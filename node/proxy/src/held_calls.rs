@@ -1,19 +1,24 @@
 //! Keeps a replica's `SendPaymentV2` call open at LND after the replica has gone.
 //!
 //! The cluster's requests are `cancelable`, so LND aborts a payment when its call ends. The call's gRPC deadline and its
-//! macaroon's expiry reach LND unchanged, so the fence holds.
+//! macaroon's expiry reach LND unchanged, so the fence holds. To cancel a payment, any replica can ask for the end of its call.
 
 use axum::body::Body;
+use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited, StreamBody};
 use mux_proto::routerrpc::SendPaymentRequest;
 use muxd_front_node::{HOLDS_CALL, TAG_RECORD};
+use parking_lot::Mutex;
 use prost::Message as _;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 
@@ -28,40 +33,55 @@ const PREFIX_BYTES: usize = 5;
 /// The number of response frames that wait for a replica.
 const FRAMES_MAX: usize = 16;
 
-/// Returns whether a `SendPaymentV2` request is one of the cluster's. Other clients may want to cancel theirs.
-pub(super) async fn is_of_cluster(request: &mut Request<Body>) -> Result<bool, Status> {
+/// Returns the tag of a `SendPaymentV2` request, if it is one of the cluster's. Other clients' calls end when they leave.
+pub(super) async fn tag_of(request: &mut Request<Body>) -> Result<Option<Bytes>, Status> {
     let body = Limited::new(std::mem::take(request.body_mut()), REQUEST_BYTES_MAX).collect().await;
     let body =
         body.map_err(|error| Status::unavailable(format!("cannot read the request: {error}")))?.to_bytes();
     let message = body.get(PREFIX_BYTES..).and_then(|message| SendPaymentRequest::decode(message).ok());
     *request.body_mut() = Body::from(body);
-    Ok(message.is_some_and(|message| message.first_hop_custom_records.contains_key(&TAG_RECORD)))
+    Ok(message.and_then(|mut message| message.first_hop_custom_records.remove(&TAG_RECORD)))
 }
 
 /// The calls that are open at LND. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct HeldCalls(TaskTracker);
+pub(super) struct HeldCalls {
+    tasks: TaskTracker,
+    /// The token that ends each call, by its attempt's tag.
+    ends: Arc<Mutex<BTreeMap<Bytes, CancellationToken>>>,
+}
 
 impl HeldCalls {
     /// Runs a call to its end, even if the caller drops this future or the response. `connection` lives as long.
     pub(super) async fn hold(
         &self,
+        tag: Bytes,
         call: impl Future<Output = Result<Response<Body>, Status>> + Send + 'static,
         connection: impl Send + 'static,
     ) -> Result<Response<Body>, Status> {
         let (respond, response) = oneshot::channel();
-        self.0.spawn(async move {
-            let _ = timeout(HOLD_MAX, Box::pin(relay(call, respond))).await;
+        let (ends, end) = (Arc::clone(&self.ends), CancellationToken::new());
+        ends.lock().insert(tag.clone(), end.clone());
+        self.tasks.spawn(async move {
+            end.run_until_cancelled(timeout(HOLD_MAX, Box::pin(relay(call, respond)))).await;
+            ends.lock().remove(&tag);
             drop(connection);
         });
         response.await.unwrap_or_else(|_| Err(Status::unavailable("LND did not respond")))
     }
 
+    /// Ends the call with this tag, which is in hex, if this process holds it. LND then sends no further HTLC.
+    pub(super) fn end(&self, tag: &HeaderValue) {
+        if let Some(end) = hex::decode(tag).ok().and_then(|tag| self.ends.lock().remove(tag.as_slice())) {
+            end.cancel();
+        }
+    }
+
     /// Waits until no call is open, and returns how many are left after `within`.
     pub(super) async fn wait(&self, within: Duration) -> usize {
-        self.0.close();
-        let _ = timeout(within, self.0.wait()).await;
-        self.0.len()
+        self.tasks.close();
+        let _ = timeout(within, self.tasks.wait()).await;
+        self.tasks.len()
     }
 }
 

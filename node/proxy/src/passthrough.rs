@@ -24,8 +24,8 @@ use mux_proto::mux::proxy::v1::{CapReport, SitRequest, SitResponse};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft_io::{ChannelError, InboundConnectionInfo};
 use muxd_front_node::{
-    ALONE, CAP_REPORT, FEWER_EVENTS, Generation, LOG_INDEX, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED,
-    Refusal,
+    ALONE, CAP_REPORT, END_CALL, FEWER_EVENTS, Generation, LOG_INDEX, LndListener, NO_CLUSTER, OTHERS, PROXY,
+    REFUSED, Refusal,
 };
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -42,6 +42,8 @@ use tower::{Service as _, ServiceExt as _};
 const HTLC_INTERCEPTOR: &str = "/routerrpc.Router/HtlcInterceptor";
 
 const SUBSCRIBE_CHANNEL_EVENTS: &str = "/lnrpc.Lightning/SubscribeChannelEvents";
+
+const TRACK_PAYMENT: &str = "/routerrpc.Router/TrackPaymentV2";
 
 const LIST_PAYMENTS: &str = "/lnrpc.Lightning/ListPayments";
 
@@ -156,14 +158,14 @@ impl Passthrough {
             cluster.fence.admit(Some(caller))?;
         }
         if let Some(cluster) = self.cluster.as_ref().filter(|_| request.uri().path() == SEND_PAYMENT)
-            && held_calls::is_of_cluster(&mut request).await?
+            && let Some(tag) = held_calls::tag_of(&mut request).await?
         {
             cluster.admit_payment(request.headers()).await?;
             let (this, upstream) = (self.clone(), self.upstream_for(&client).await?);
             let connection = upstream.clone();
             return cluster
                 .held
-                .hold(async move { Box::pin(this.call(request, upstream)).await }, connection)
+                .hold(tag, async move { Box::pin(this.call(request, upstream)).await }, connection)
                 .await;
         }
         let upstream = self.upstream_for(&client).await?;
@@ -175,7 +177,16 @@ impl Passthrough {
         {
             return Box::pin(self.call_and_report(request, upstream, &cluster.slot)).await;
         }
-        self.call(request, upstream).await
+        let ends_call =
+            request.headers().get(END_CALL).filter(|_| request.uri().path() == TRACK_PAYMENT).cloned();
+        let response = self.call(request, upstream).await?;
+        // A response without a status shows that LND has accepted the macaroon.
+        if let Some((cluster, tag)) = self.cluster.as_ref().zip(ends_call)
+            && !response.headers().contains_key(Status::GRPC_STATUS)
+        {
+            cluster.held.end(&tag);
+        }
+        Ok(response)
     }
 
     /// Relays a call, and adds the [`CapReport`] to the response unless LND has refused the call.

@@ -141,6 +141,9 @@ pub fn payee(payment: &OutgoingPayment) -> Option<NodePubkey> {
 /// Returns what to do about a failed payment: one sentence for each different cause, the last one first.
 pub fn remedy(payment: &OutgoingPayment) -> Option<String> {
     let Outcome::Failed(last) = payment.outcome()? else { return None };
+    if last.reason == FailureReason::CanceledByCaller {
+        return Some("Send it again, and keep the call open or leave out `cancelable`.".to_owned());
+    }
     let earlier = payment.attempts.iter().rev().filter_map(|attempt| attempt.failure.as_ref());
     let mut sentences = Vec::new();
     for sentence in [last].into_iter().chain(earlier).map(|failure| Cause::of(failure).remedy()) {

@@ -9,13 +9,14 @@
 //!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
-//! * `internal`: the payments to the cluster's own invoices.
+//! * `internal`: the payments to the cluster's own invoices. `cancel`: the payments whose callers have left.
 //! * `blinded_hops`: the paths that must not reach LND. `node_records`: lists the nodes' payments.
 //! * `probes`: checks the paying macaroons and the caps. `payers`: what each node can send, for the status and the alarms.
 //! * `slots` and `queue`: each budget's share of HTLC slots. `quotas`: the bounds on work that costs a caller nothing.
 
 mod attempt;
 mod blinded_hops;
+mod cancel;
 mod choice;
 mod core;
 mod declined;
@@ -41,6 +42,7 @@ mod survey;
 mod timers;
 mod watch;
 
+pub use cancel::OpenCall;
 pub use guard::GuardedNet;
 pub use isolation::HashView;
 use muxd_lightning::keys::ClusterKeys;

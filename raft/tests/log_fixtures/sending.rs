@@ -6,7 +6,7 @@ use mux_raft::machine::{Command, State};
 use mux_raft::types::{Msat, Preimage};
 
 /// Returns every kind of command. One payment succeeds at its second attempt, one is over budget, one is resolved, and
-/// one stays in flight. The payee of an adopted one settles only a part.
+/// a canceled one stays in flight. The payee of an adopted one settles only a part.
 pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
     let node = state.front_nodes().next().unwrap().node;
     let (hash, tag) = (|number| Preimage([number; 32]).payment_hash(), |number| AttemptTag([number; 16]));
@@ -58,6 +58,7 @@ pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
         },
         start(4, 1_000),
         SendingCommand::NoteSeen { hash: hash(4), tag: tag(4) },
+        SendingCommand::Cancel { hash: hash(4), id: tag(4) },
         SendingCommand::Start {
             payment: payment(5, 1),
             follows: 0,

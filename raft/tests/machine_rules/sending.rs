@@ -157,6 +157,31 @@ fn a_partly_settled_payment_counts_with_its_settled_parts_from_level_13_on_and_a
 }
 
 #[test]
+fn a_canceled_payment_gets_no_further_attempt_and_ends_only_with_its_open_one() {
+    let cancel = |invoice, id| SendingCommand::Cancel { hash: hash(invoice), id: tag(id) };
+    assert_eq!(Command::Sending(Box::new(cancel(1, 1))).level(), level::CANCELED_PAYMENTS);
+    let mut world = with_budget();
+    for number in 1..=3 {
+        world.sending(start(number, number, 1_000, 0));
+        world.sending(cancel(number, number));
+        assert_eq!(world.open_tag(number), Some(tag(number)));
+    }
+    world.assert_snapshot_is_complete();
+    world.sending(end(1, 1, no_route(), Some(request(2, 4))));
+    assert_eq!(world.failure(1), Some(FailureReason::CanceledByCaller));
+    assert_eq!(world.payment(1).attempts[0].failure.as_ref().unwrap().reason, FailureReason::NoRoute);
+    world.sending(end(2, 2, paid(2), None));
+    assert_eq!(world.payment(2).outcome(), Some(&paid(2)), "a success wins");
+    world.sending(end(3, 3, no_route(), Some(AttemptRequest::tracking(node(2), tag(5)))));
+    assert_eq!(world.open_tag(3), Some(tag(5)), "another client's payment is still tracked");
+
+    world.sending(start(1, 6, 1_000, 1));
+    world.sending(cancel(1, 1));
+    world.sending(end(1, 6, no_route(), Some(request(2, 7))));
+    assert_eq!(world.open_tag(1), Some(tag(7)), "a delayed cancel spares the next payment");
+}
+
+#[test]
 fn a_delayed_proposal_cannot_revive_a_failed_payment() {
     let mut world = with_budget();
     world.sending(start(1, 1, 1_000, 0));

@@ -90,6 +90,7 @@ impl Application {
             timeout_seconds: TIMEOUTS_S.choose(&mut self.rng).copied().unwrap_or(0),
             no_inflight_updates: self.rng.random_bool(0.3),
             allow_self_payment: self.is_own,
+            cancelable: call % 3 == 0,
             ..SendPaymentRequest::default()
         };
         let mut request = authorized(message, &self.macaroon);

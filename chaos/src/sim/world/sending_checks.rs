@@ -118,7 +118,8 @@ fn note_sending_coverage(env: &Environment, history: &SendHistory, payments: &[O
         let nodes: BTreeSet<_> = payment.attempts.iter().map(|attempt| attempt.request.node).collect();
         let failures = payment.attempts.iter().filter_map(|attempt| attempt.failure.as_ref());
         let had = |reason| failures.clone().any(|failure| failure.reason == reason);
-        let is_over_budget = matches!(payment.outcome(), Some(Outcome::Failed(failure)) if failure.reason == FailureReason::OverBudget);
+        let failed_with =
+            |reason| matches!(payment.outcome(), Some(Outcome::Failed(failure)) if failure.reason == reason);
         let was_refunded = history.refunds_for(payment.hash).next().is_some();
         for (condition, is_met) in [
             (Condition::SendSucceeded, is_paid),
@@ -129,7 +130,8 @@ fn note_sending_coverage(env: &Environment, history: &SendHistory, payments: &[O
             (Condition::SendCanceled, had(FailureReason::Canceled)),
             (Condition::SendForeign, payment.success().is_some_and(|paid| paid.is_foreign)),
             (Condition::SendTracksReport, payment.attempts.iter().any(|one| one.request.only_tracks())),
-            (Condition::SendOverBudget, is_over_budget),
+            (Condition::SendOverBudget, failed_with(FailureReason::OverBudget)),
+            (Condition::SendCanceledByCaller, failed_with(FailureReason::CanceledByCaller)),
         ] {
             env.coverage.met_if(condition, is_met);
         }

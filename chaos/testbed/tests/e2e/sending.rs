@@ -2,6 +2,7 @@
 
 mod applications;
 mod books;
+mod canceling;
 mod clocks;
 mod internal_payments;
 mod restores;

@@ -11,13 +11,14 @@ use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelIn
 use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::lnrpc::{self, Payment, PaymentFailureReason};
-use mux_proto::routerrpc::{SendPaymentRequest, TrackPaymentRequest, TrackPaymentsRequest};
+use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction, SendPaymentRequest, TrackPaymentRequest, TrackPaymentsRequest};
 use mux_raft::types::Preimage;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
 
 const AMOUNT_SAT: i64 = 100_000;
 
@@ -104,7 +105,11 @@ fn changes(setup: &Payouts, chan_id: u64) -> Vec<(String, Change)> {
     vary! {
         amt: [-1, 1],
         amt_msat: [-1, 1, i64::MAX],
+        dest: [key(shop)],
         payment_hash: [bytes::Bytes::from(vec![1; 32])],
+        final_cltv_delta: [80],
+        payment_addr: [bytes::Bytes::from(vec![1; 32])],
+        dest_features: [vec![30]],
         timeout_seconds: [5, 61, i32::MAX],
         fee_limit_sat: [i64::MIN, -1, 0, 1, 2, i64::MAX / 1_000, i64::MAX],
         fee_limit_msat: [1],
@@ -314,6 +319,66 @@ async fn every_subscription_reports_the_same_payment_states_as_lnd(backend: Back
     for settles in [true, false] {
         let lnd = Box::pin(states(&setup, (alice, alice), settles)).await;
         assert_eq!(Box::pin(states(&setup, (replica, &setup.clients[1]), settles)).await, lnd);
+    }
+    setup.network.end().await;
+}
+
+/// Ends a `cancelable` call while the hub holds its first HTLC. The hub then fails that HTLC, and would forward any other.
+async fn leave_during_an_htlc(setup: &Payouts, client: &RpcClient, amount_sat: i64) -> Order {
+    let (hub, (answers, queued)) = (&setup.network.payers[0], tokio::sync::mpsc::channel(1));
+    let send = async {
+        // LND has registered the interceptor once it has answered a later call.
+        hub.info().await;
+        let order = invoice(setup, of_value(amount_sat)).await;
+        let request =
+            SendPaymentRequest { cancelable: true, no_inflight_updates: false, ..order.request.clone() };
+        let mut updates = client.subscribe(SEND, request);
+        next_state(&mut updates, &order.hash, false).await;
+        order
+    };
+    let (htlcs, order) = tokio::join!(biased; hub.client.intercept(ReceiverStream::new(queued)), send);
+    let mut htlcs = htlcs.unwrap();
+    let incoming_circuit_key = htlcs.message().await.unwrap().unwrap().incoming_circuit_key;
+    // Neither LND nor the cluster shows a cancel before the HTLC is resolved.
+    assert!(
+        timeout(Duration::from_secs(2), order.track(client)).await.is_err(),
+        "the HTLC is still in flight"
+    );
+    let action = ResolveHoldForwardAction::Fail.into();
+    answers
+        .send(ForwardHtlcInterceptResponse { incoming_circuit_key, action, ..Default::default() })
+        .await
+        .unwrap();
+    tokio::select! {
+        ended = order.track(client) => assert!(!succeeded(&ended.unwrap())),
+        next = htlcs.message() => panic!("another HTLC left after the cancel: {next:?}"),
+    }
+    order
+}
+
+scenario!([lnd_0_22_bbolt, lnd_0_22_sqlite, lnd_0_21_bbolt]: a_canceled_payment_ends_as_on_lnd_with_and_without_a_proxy);
+async fn a_canceled_payment_ends_as_on_lnd_with_and_without_a_proxy(backend: Backend) {
+    let mut setup = Box::pin(Payouts::start(backend.without_delay(), Some((1_000_000, 10_000_000)))).await;
+    setup.network.cluster.wait_newest_level(TIMEOUT).await.unwrap();
+    for front in &setup.network.fronts {
+        front.wait_in_graph(&setup.network.payers[0], &setup.network.payers[1]).await;
+    }
+    let [alice, replica] = both(&setup);
+    let order = Box::pin(leave_during_an_htlc(&setup, alice, 160_000)).await;
+    let lnd = comparable(order.track(alice).await.unwrap());
+    assert_eq!(lnd.failure_reason(), PaymentFailureReason::FailureReasonCanceled);
+    // LND remembers the amount that has failed, so the next one is lower.
+    for (payer, other, amount_sat) in [(0, "bob", 40_000), (1, "alice", 160_000)] {
+        setup.network.muxcli(&format!("front-node disable {other}")).await;
+        let order = Box::pin(leave_during_an_htlc(&setup, replica, amount_sat)).await;
+        for client in [&setup.clients[1], &setup.network.fronts[payer].client] {
+            let ended = comparable(order.track(client).await.unwrap());
+            assert_eq!(
+                Payment { value: lnd.value, value_sat: lnd.value_sat, value_msat: lnd.value_msat, ..ended },
+                lnd
+            );
+        }
+        setup.network.muxcli(&format!("front-node enable {other}")).await;
     }
     setup.network.end().await;
 }

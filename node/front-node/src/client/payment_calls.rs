@@ -4,6 +4,7 @@ use super::{ANSWER_BYTES_MAX, LndClient};
 use crate::LOG_INDEX;
 use crate::tls_net::causes;
 use futures::stream;
+use mux_machine::machine::sending::AttemptTag;
 use mux_machine::types::PaymentHash;
 use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
@@ -27,6 +28,10 @@ pub const TAG_RECORD: u64 = 0x6d75_7801;
 
 /// The response header with which a proxy says that it keeps a `SendPaymentV2` call open without its caller.
 pub const HOLDS_CALL: &str = "mux-proxy-holds-call";
+
+/// The header of a `TrackPaymentV2` request that asks a proxy to end the call that it holds for an attempt, whose tag it
+/// has in hex. LND ignores it, as do proxies before 0.11.0.
+pub const END_CALL: &str = "mux-end-held-call";
 
 /// The request header that asks a proxy for its [`CapReport`], and the response header that has it.
 pub const CAP_REPORT: &str = "mux-cap-report-bin";
@@ -110,10 +115,23 @@ impl PaymentClient {
 
     /// Calls `TrackPaymentV2`. Returns the current record and the later updates, or `None` if LND has no record.
     pub async fn track(&self, hash: &PaymentHash) -> Result<Option<(Payment, Streaming<Payment>)>, Status> {
+        self.track_and_end_call(hash, None).await
+    }
+
+    /// Calls `TrackPaymentV2` like [`Self::track`]. With a tag, it also sends [`END_CALL`].
+    pub async fn track_and_end_call(
+        &self,
+        hash: &PaymentHash,
+        tag: Option<AttemptTag>,
+    ) -> Result<Option<(Payment, Streaming<Payment>)>, Status> {
         let request =
             TrackPaymentRequest { payment_hash: hash.0.to_vec().into(), no_inflight_updates: false };
+        let mut request = self.authorized(request)?;
+        if let Some(tag) = tag.and_then(|tag| hex::encode(tag.0).parse().ok()) {
+            request.metadata_mut().insert(END_CALL, tag);
+        }
         let first = async {
-            let mut updates = self.router().track_payment_v2(self.authorized(request)?).await?.into_inner();
+            let mut updates = self.router().track_payment_v2(request).await?.into_inner();
             let record = updates.message().await?;
             Ok::<_, Status>((record.ok_or_else(|| Status::unavailable("LND ended the stream"))?, updates))
         };

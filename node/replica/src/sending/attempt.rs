@@ -3,7 +3,7 @@
 use super::choice::{Choice, choose};
 use super::core::{self, PaymentRecord, RequestDelivery, Verdict};
 use super::draining::SendPermit;
-use super::nodes::{PayingNodeError, describe};
+use super::nodes::{NodeRecord, PayingNodeError, describe};
 use super::queue::TriedGrants;
 use super::quotes::Destination;
 use super::records::{self, failure};
@@ -26,6 +26,7 @@ use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::{HOLDS_CALL, PaymentClient, is_refusal};
 use std::sync::OnceLock;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 /// The poll interval grows with each this many payments in flight, because those that wait for HTLC slots have no record.
@@ -37,6 +38,8 @@ struct AttemptTracker<'a> {
     hash: PaymentHash,
     request: AttemptRequest,
     fate: RequestDelivery,
+    /// Cancelled once the caller has canceled the payment.
+    canceled: CancellationToken,
     /// The grants with which this process has found no route at the node.
     tried: &'a mut Vec<Grant>,
     /// The grant of the request that this process has sent, unless it was final.
@@ -64,9 +67,17 @@ impl Sender {
                 // Nothing is sent, and only the node's record can end the attempt, so that no other node pays.
                 (fate, permit) = (RequestDelivery::Refused(Cause::OtherClient.failure()), None);
             }
-            let sent_msat = &OnceLock::new();
-            let tracker =
-                AttemptTracker { sender: self, hash, request, fate, tried, restriction: None, sent_msat };
+            let (sent_msat, canceled) = (&OnceLock::new(), self.watches.lock().canceled(request.tag));
+            let tracker = AttemptTracker {
+                sender: self,
+                hash,
+                request,
+                fate,
+                canceled,
+                tried,
+                restriction: None,
+                sent_msat,
+            };
             let Some(outcome) = closed.run_until_cancelled(Box::pin(tracker.run(permit))).await else {
                 return;
             };
@@ -274,8 +285,8 @@ impl AttemptTracker<'_> {
             Err(cause) => return Some(Outcome::Failed(cause.failure())),
         }
         let turn = self.sender.wait_for_slots((&payment, &self.request), &mut message, self.tried);
-        let turn = Box::pin(turn).await;
-        match turn {
+        let turn = self.canceled.run_until_cancelled(Box::pin(turn)).await;
+        match turn.unwrap_or_else(|| Err(refused("the payment was canceled before its request was sent"))) {
             Ok(restriction) => self.restriction = restriction,
             Err(why) => return self.end_refused(why).await,
         }
@@ -327,18 +338,41 @@ impl AttemptTracker<'_> {
 
     /// Reads LND's record and its updates, and returns the last verdict.
     async fn track(&self) -> Result<Verdict, PayingNodeError> {
-        let client = self.sender.client(&self.request.node).await?;
-        let found = timeout(CALL_TIMEOUT, client.track(&self.hash)).await;
-        match found.map_err(|_| PayingNodeError::Silent)?? {
+        match self.read_record(None).await? {
             None => Ok(self.judge(None)),
             Some((record, updates)) => Ok(self.follow(self.judge(Some(record)), updates).await),
         }
     }
 
+    /// With `ends_call`, a proxy also ends the call that it holds for that attempt.
+    async fn read_record(&self, ends_call: Option<AttemptTag>) -> NodeRecord {
+        let client = self.sender.client(&self.request.node).await?;
+        let found = timeout(CALL_TIMEOUT, client.track_and_end_call(&self.hash, ends_call)).await;
+        Ok(found.map_err(|_| PayingNodeError::Silent)??)
+    }
+
+    /// Judges each update until the attempt or the stream ends. After a cancel, it also ends the attempt's call.
     async fn follow(&self, mut verdict: Verdict, mut updates: Streaming<Payment>) -> Verdict {
-        while !matches!(verdict, Verdict::Ended(_))
-            && let Ok(Some(record)) = updates.message().await
-        {
+        let (tag, mut has_ended_call) = (self.request.tag, false);
+        while !matches!(verdict, Verdict::Ended(_)) {
+            // LND's SQL store leaves a payment in flight if its call ends before its first HTLC.
+            let may_end_call = !has_ended_call
+                && verdict == Verdict::Confirmed
+                && self.sender.watches.lock().has_record(tag);
+            let record = tokio::select! {
+                biased;
+                () = self.canceled.cancelled(), if may_end_call => {
+                    // Without a proxy, dropping the sender's stream ends the call.
+                    drop(updates);
+                    let Ok(Some((record, later))) = Box::pin(self.read_record(Some(tag))).await else { break };
+                    (updates, has_ended_call) = (later, true);
+                    record
+                }
+                update = updates.message() => {
+                    let Ok(Some(record)) = update else { break };
+                    record
+                }
+            };
             verdict = self.judge(Some(record));
         }
         verdict

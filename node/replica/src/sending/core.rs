@@ -133,7 +133,8 @@ pub(super) fn is_retryable(payment: &OutgoingPayment, reason: FailureReason) -> 
         FailureReason::Error
         | FailureReason::IncorrectDetails
         | FailureReason::OverBudget
-        | FailureReason::Resolved => false,
+        | FailureReason::Resolved
+        | FailureReason::CanceledByCaller => false,
     }
 }
 

@@ -22,7 +22,11 @@ impl SendPermits {
     pub(super) fn take(&self) -> Option<SendPermit> {
         // Before the check, so that a drain that begins in between waits for this permit.
         let permit = self.force();
-        (!self.tracker.is_closed()).then_some(permit)
+        (!self.is_draining()).then_some(permit)
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.tracker.is_closed()
     }
 
     /// Returns a permit for work that no other replica can do.

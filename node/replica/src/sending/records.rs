@@ -144,7 +144,9 @@ fn failure_of(payment: &Payment) -> Failure {
         LndReason::FailureReasonInsufficientBalance => {
             (FailureReason::InsufficientBalance, "the front node's outbound liquidity is too low")
         }
-        LndReason::FailureReasonCanceled => (FailureReason::Canceled, "the sending replica disconnected"),
+        LndReason::FailureReasonCanceled => {
+            (FailureReason::Canceled, "the call to LND ended before the payment did")
+        }
         LndReason::FailureReasonError | LndReason::FailureReasonNone => match explain_failure(&payment.htlcs)
         {
             Some(in_path) => return in_path.failure(),
@@ -186,7 +188,8 @@ pub fn lnd_reason(reason: FailureReason) -> LndReason {
         FailureReason::InsufficientBalance | FailureReason::OverBudget => {
             LndReason::FailureReasonInsufficientBalance
         }
-        // Older clients do not know FAILURE_REASON_CANCELED.
+        FailureReason::CanceledByCaller => LndReason::FailureReasonCanceled,
+        // Clients that cannot cancel may not know FAILURE_REASON_CANCELED.
         FailureReason::Error | FailureReason::Refused | FailureReason::Canceled | FailureReason::Resolved => {
             LndReason::FailureReasonError
         }

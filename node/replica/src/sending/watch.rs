@@ -32,6 +32,7 @@ pub(super) struct TrackedAttempts {
 struct TrackedAttempt {
     hash: PaymentHash,
     closed: CancellationToken,
+    canceled: CancellationToken,
     has_record: bool,
     /// Since when, and why, LND has not confirmed that an HTLC is in flight.
     unconfirmed: Option<(Instant, String)>,
@@ -53,6 +54,7 @@ impl TrackedAttempts {
         let watch = self.tracked.entry(tag).or_insert_with(|| TrackedAttempt {
             hash,
             closed: CancellationToken::new(),
+            canceled: CancellationToken::new(),
             has_record: false,
             unconfirmed: Some((Instant::now(), "the front node has not answered".into())),
             is_reported: false,
@@ -60,6 +62,16 @@ impl TrackedAttempts {
             version: 0,
         });
         watch.closed.clone()
+    }
+
+    /// Returns a token that is cancelled once the caller of the attempt's payment has canceled it.
+    pub(super) fn canceled(&self, tag: AttemptTag) -> CancellationToken {
+        self.tracked.get(&tag).map(|watch| watch.canceled.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether LND has had a record with the tag.
+    pub(super) fn has_record(&self, tag: AttemptTag) -> bool {
+        self.tracked.get(&tag).is_some_and(|watch| watch.has_record)
     }
 
     /// Notes whether LND has a record with the tag, and returns whether it ever had one.
@@ -143,6 +155,7 @@ impl Sender {
             }
         }
         drop(watches);
+        self.notify_canceled();
         self.start_probes();
         self.export_metrics();
         self.reconcile_if_safe();

@@ -90,6 +90,7 @@ tagged_struct! {
         70 => pub(super) internal_in_flight: PaymentsByHash,
         72 => pub(super) displaced: VecDeque<Invoice>,
         90 => pub(super) hold_nodes: BTreeMap<NodePubkey, bool>,
+        92 => pub(super) canceled_payments: BTreeSet<u64>,
     }
 }
 

@@ -42,6 +42,12 @@ impl State {
             let is_last_open = payment.end.is_none() && payment.attempts.len().checked_sub(ended) == Some(1);
             assert!(is_last_open, "a payment in flight has one open attempt, its last: {payment:?}");
         }
+        let canceled = self.payments_in_flight().filter(|payment| self.is_payment_canceled(payment));
+        assert_eq!(
+            canceled.count(),
+            self.sending.canceled.len(),
+            "only a payment in flight is marked as canceled"
+        );
     }
 
     /// Returns the number of records that [`Self::check_invariants`] reads.

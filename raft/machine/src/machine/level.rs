@@ -126,6 +126,9 @@ pub const DEFINITION: u16 = 13;
 /// The feature level from which an outgoing payment counts with its settled HTLCs: see [`super::sending`].
 pub const SENT_AMOUNTS: u16 = 13;
 
+/// The feature level from which the caller of an outgoing payment can cancel it: see [`SendingCommand::Cancel`].
+pub const CANCELED_PAYMENTS: u16 = 15;
+
 /// The feature level from which the ledger has its own rows, which retention keeps: see `ledger`.
 pub const LEDGER: u16 = 13;
 

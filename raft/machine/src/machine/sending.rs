@@ -64,6 +64,9 @@ pub(super) struct Sending {
     /// them in their extension.
     #[serde(skip)]
     pub(super) internal: PaymentsByHash,
+    /// The indexes of the payments in flight that their callers have canceled. Snapshots store them in their extension.
+    #[serde(skip)]
+    pub(super) canceled: BTreeSet<u64>,
 }
 
 impl Sending {
@@ -129,6 +132,7 @@ impl SendingHandler<'_> {
             SendingCommand::AdoptForeign { payment, node } => self.adopt_foreign_payment(payment, *node),
             SendingCommand::SetExclusive { node, is_exclusive } => self.set_exclusive(*node, *is_exclusive),
             SendingCommand::NoteDeclined { root_key, hashes } => self.note_declined(*root_key, hashes),
+            SendingCommand::Cancel { hash, id } => self.cancel_payment(hash, *id),
         }
     }
 }
@@ -149,6 +153,12 @@ impl State {
     #[must_use]
     pub fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
         self.sending.payment_in_flight(hash)
+    }
+
+    /// Returns whether a payment is in flight, and its caller has canceled it.
+    #[must_use]
+    pub fn is_payment_canceled(&self, payment: &OutgoingPayment) -> bool {
+        self.sending.canceled.contains(&payment.index)
     }
 
     /// Returns the command to propose for the end of an attempt in which the payee received `sent_msat`. Below feature

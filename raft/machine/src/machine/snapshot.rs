@@ -135,6 +135,7 @@ impl State {
             issuers: self.recovery.issuers.clone(),
             internal: self.extended.internal.clone(),
             internal_in_flight: self.sending.internal.clone(),
+            canceled_payments: self.sending.canceled.clone(),
             displaced: self.extended.displaced.clone(),
             hold_nodes: self.holds.nodes.clone(),
         }
@@ -157,6 +158,7 @@ impl State {
             before_wide_margin,
             internal,
             internal_in_flight,
+            canceled_payments,
             displaced,
             hold_nodes,
         } = extension;
@@ -164,6 +166,7 @@ impl State {
         (self.extended.internal, self.sending.internal, self.extended.displaced) =
             (internal, internal_in_flight, displaced);
         (self.disk_space, self.clock, self.shares, self.pruning) = (disk_space, clock, shares, pruning);
+        self.sending.canceled = canceled_payments;
         self.refusals = refusals;
         self.recovery.lineage = lineage;
         self.definition = definition;

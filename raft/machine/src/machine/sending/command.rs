@@ -128,6 +128,14 @@ pub enum SendingCommand {
         /// The payment hashes.
         hashes: BTreeSet<HashPrefix>,
     },
+    /// Records that the caller has canceled a payment in flight, which then gets no further attempt. Its open attempt
+    /// still needs a proof, and can succeed. Requires feature level 15.
+    Cancel {
+        /// The payment hash.
+        hash: PaymentHash,
+        /// The payment's id, so that a delayed command cannot cancel a later payment of the hash.
+        id: AttemptTag,
+    },
 }
 
 impl SendingCommand {
@@ -143,6 +151,7 @@ impl SendingCommand {
             | Self::Resolve { .. }
             | Self::SetExclusive { .. }
             | Self::NoteDeclined { .. }
+            | Self::Cancel { .. }
             | Self::Reconcile => None,
         }
     }
@@ -153,6 +162,7 @@ impl SendingCommand {
             Self::Start { attempt: Ok(request), .. } if request.node.is_internal() => level::INTERNAL,
             Self::AdoptForeign { .. } | Self::SetExclusive { .. } => level::EXCLUSIVE_NODES,
             Self::NoteDeclined { .. } => level::SHARES,
+            Self::Cancel { .. } => level::CANCELED_PAYMENTS,
             _ => level::SENDING,
         }
     }

@@ -1,4 +1,4 @@
-//! The records of outgoing payments. They are stored formats: never change a field or a variant.
+//! The records of outgoing payments. They are stored formats: never change a field or a variant, and only append variants.
 
 use crate::types::{ApplicationId, LogTimeMs, Msat, NodePubkey, PaymentHash, Preimage, Scope};
 use serde::{Deserialize, Serialize};
@@ -98,6 +98,8 @@ pub enum FailureReason {
     OverBudget,
     /// An operator declared the payment failed.
     Resolved,
+    /// The caller had canceled the payment before it failed. From feature level 15 on, and never for an attempt.
+    CanceledByCaller,
 }
 
 /// A failure with its explanation.

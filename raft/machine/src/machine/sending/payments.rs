@@ -189,6 +189,13 @@ impl SendingHandler<'_> {
         Reply::Done
     }
 
+    pub(super) fn cancel_payment(&mut self, hash: &PaymentHash, id: AttemptTag) -> Reply {
+        let Sending { in_flight, internal, canceled, .. } = &mut *self.sending;
+        let mut payments = in_flight.get(hash).into_iter().chain(internal.get(hash));
+        canceled.extend(payments.find(|payment| payment.id == id).map(|payment| payment.index));
+        Reply::Done
+    }
+
     pub(super) fn end_attempt(
         &mut self,
         (hash, tag): (&PaymentHash, AttemptTag),
@@ -230,6 +237,7 @@ impl SendingHandler<'_> {
 
     fn may_retry(&self, payment: &OutgoingPayment, node: &NodePubkey) -> bool {
         self.time_ms < payment.retry_until_ms
+            && !self.sending.canceled.contains(&payment.index)
             && payment.attempts.len() < ATTEMPTS_MAX
             && self.sending.active_budget(self.application_data, payment.root_key).is_some()
             && self.nodes.front_node(node).is_some()
@@ -249,7 +257,14 @@ impl SendingHandler<'_> {
     }
 
     /// Charges the budget, and moves the payment to the archive.
-    fn finish_payment(&mut self, payment: OutgoingPayment, outcome: Outcome) {
+    fn finish_payment(&mut self, payment: OutgoingPayment, mut outcome: Outcome) {
+        if self.sending.canceled.remove(&payment.index)
+            && let Outcome::Failed(failure) = &mut outcome
+            && failure.reason != FailureReason::Resolved
+        {
+            let detail = "the caller canceled the payment by ending its call".to_owned();
+            *failure = Failure { reason: FailureReason::CanceledByCaller, detail };
+        }
         let payment = self.ended_payment(payment, outcome);
         if let Some(cost_msat) = count(&mut self.sending.totals, &payment)
             && let Some(budget) = self.sending.budgets.get_mut(&payment.root_key)

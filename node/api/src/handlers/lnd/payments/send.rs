@@ -6,13 +6,13 @@ use super::unpayable::is_for_invoice;
 use super::{Call, Updates};
 use crate::handlers::error::ApiError;
 use crate::handlers::lnd::decode::decode;
-use futures::stream;
+use futures::{TryStreamExt as _, stream};
 use mux_proto::lnrpc::Payment;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{Failure, FailureReason, OutgoingPayment};
 use mux_raft::types::PaymentHash;
 use muxd_replica::sending::records::{failure, lnd_reason};
-use muxd_replica::sending::{START_WITHIN, Started};
+use muxd_replica::sending::{OpenCall, START_WITHIN, Started};
 use tokio::time::sleep_until;
 use tonic::Status;
 
@@ -34,7 +34,10 @@ pub(in crate::handlers::lnd) async fn send_payment(
 ) -> Result<Updates<Payment>, Status> {
     match send(&call, request.clone()).await? {
         Sent::Recorded(payment) => {
-            Ok(track::updates(call.context, *payment, request.no_inflight_updates, require_own))
+            let mut open_call = request.cancelable.then(|| call.context.sender.cancel_on_drop(&payment));
+            let updates = track::updates(call.context, *payment, request.no_inflight_updates, require_own);
+            // After an error, it is this replica that ends the call.
+            Ok(Updates::new(updates.inspect_err(move |_| open_call.take().map_or((), OpenCall::disarm))))
         }
         Sent::Declined(why) => Ok(Updates::new(stream::iter([Ok(declined(&call, request, &why))]))),
     }
