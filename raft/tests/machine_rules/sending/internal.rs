@@ -183,6 +183,22 @@ fn a_payment_that_its_replica_has_given_up_fails_and_is_never_reserved() {
 }
 
 #[test]
+fn a_payers_cancel_leaves_an_accepted_hold_invoice_to_its_payee() {
+    for (settles, expected) in [(true, Ok(())), (false, Err(FailureReason::CanceledByCaller))] {
+        let mut world = with_accepted_hold();
+        world.sending(SendingCommand::Cancel { hash: hash(1), id: tag(1) });
+        assert_eq!((world.state_of(1), world.result_of(PAYER)), (InvoiceState::Accepted, None));
+        if settles {
+            world.settle_with(1, None, Some(preimage(1)), false);
+        } else {
+            world.cancel(1, CancelScope::Invoice);
+        }
+        world.take(InternalStep::Finish);
+        assert_eq!(world.result_of(PAYER), Some(expected));
+    }
+}
+
+#[test]
 fn a_hold_invoice_is_wrapped_around_an_outside_invoice_with_its_hash() {
     let mut world = with_accepted_hold();
     world.start_at(node(1), PAYER, 2, 900);

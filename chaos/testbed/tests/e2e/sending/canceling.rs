@@ -3,6 +3,7 @@
 use super::*;
 use mux_proto::lndapi::lnrpc::PaymentFailureReason;
 use mux_testbed::real::rpc::tls;
+use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
 /// Returns an invoice whose HTLCs fail this often before one succeeds. Each is held for a second.
@@ -60,23 +61,46 @@ async fn a_caller_that_leaves_stops_further_htlcs_and_attempts_but_a_success_win
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rest_caller_cancels_by_closing_its_connection() {
+async fn a_rest_or_websocket_caller_cancels_by_closing_its_connection() {
+    const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                           Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
     let world = SendingCluster::start(|options| (options.lnds, options.lnd_proxies) = (1, true)).await;
-    let (invoice, macaroon) =
-        (after_failures(5), hex::encode(std::fs::read(&world.spending_macaroon).unwrap()));
-    let body =
-        serde_json::json!({"payment_request": invoice.encode(), "fee_limit_sat": 5, "cancelable": true})
-            .to_string();
-    let head =
-        format!("Host: localhost\r\nGrpc-Metadata-macaroon: {macaroon}\r\nContent-Length: {}", body.len());
-    let mut connection = tls(world.cluster.replicas[0].grpc, &world.cluster.tls_cert, false).await.unwrap();
-    connection
-        .write_all(format!("POST /v2/router/send HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes())
-        .await
-        .unwrap();
-    world.wait_for_htlc().await;
-    drop(connection);
-    world.assert_canceled(&invoice).await;
+    let macaroon = hex::encode(std::fs::read(&world.spending_macaroon).unwrap());
+    let head = format!("HTTP/1.1\r\nHost: localhost\r\nGrpc-Metadata-macaroon: {macaroon}");
+    for is_websocket in [false, true] {
+        let invoice = after_failures(5);
+        let body =
+            json!({"payment_request": invoice.encode(), "fee_limit_sat": 5, "cancelable": true}).to_string();
+        let mut connection =
+            tls(world.cluster.replicas[0].grpc, &world.cluster.tls_cert, false).await.unwrap();
+        let (request, frame) = if is_websocket {
+            // The header of a text frame, whose mask of zeros leaves the body unchanged.
+            let [high, low] = u16::try_from(body.len()).unwrap().to_be_bytes();
+            (
+                format!("GET /v2/router/send?method=POST {head}\r\n{UPGRADE}"),
+                vec![0x81, 0xfe, high, low, 0, 0, 0, 0],
+            )
+        } else {
+            (format!("POST /v2/router/send {head}\r\nContent-Length: {}", body.len()), Vec::new())
+        };
+        connection
+            .write_all(&[request.as_bytes(), b"\r\n\r\n", &frame, body.as_bytes()].concat())
+            .await
+            .unwrap();
+        world.wait_for_htlc().await;
+        drop(connection);
+        world.assert_canceled(&invoice).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_level_15_a_payment_continues_without_its_caller() {
+    let world =
+        SendingCluster::start(|options| (options.lnds, options.start_as.feature_level_max) = (1, Some(14)))
+            .await;
+    let invoice = after_failures(2);
+    drop(world.begin_cancelable(0, &invoice).await);
+    world.assert_paid_by_one_attempt(1, &invoice).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
