@@ -382,7 +382,7 @@ pub struct SendPaymentRequest {
     pub amp: bool,
     #[prost(double, tag = "23")]
     pub time_pref: f64,
-    /// Ignored: a payment continues after its call ends.
+    /// Whether ending the call stops further HTLCs. Those in flight can still succeed.
     #[prost(bool, tag = "24")]
     pub cancelable: bool,
     #[prost(map = "uint64, bytes", tag = "25")]
@@ -413,6 +413,7 @@ pub struct RouteFeeRequest {
     pub payment_request: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub timeout: u32,
+    /// Refused.
     #[prost(uint64, repeated, tag = "5")]
     pub outgoing_chan_ids: ::prost::alloc::vec::Vec<u64>,
 }

@@ -11,7 +11,10 @@ use mux_proto::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelIn
 use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::lnrpc::{self, Payment, PaymentFailureReason};
-use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction, SendPaymentRequest, TrackPaymentRequest, TrackPaymentsRequest};
+use mux_proto::routerrpc::{
+    ForwardHtlcInterceptResponse, ResolveHoldForwardAction, SendPaymentRequest, TrackPaymentRequest,
+    TrackPaymentsRequest,
+};
 use mux_raft::types::Preimage;
 use serde_json::{Value, json};
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Payments whose callers set `cancelable`.
 
 use super::*;
-use mux_proto::lndapi::lnrpc::PaymentFailureReason;
+use mux_proto::lnrpc::PaymentFailureReason;
 use mux_testbed::real::rpc::tls;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;

@@ -4,23 +4,8 @@ use super::setup::{LND_FLAGS, RELAY_ALL, start_proxy};
 use crate::network::installations::set_up;
 use crate::network::payouts::{Order, Payouts, bake_paying, succeeded};
 use crate::network::{Backend, CAPACITY, Network, TIMEOUT, rpc, wait_until};
+use mux_proto::invoicesrpc::{CreateOfferRequest, CreateOfferResponse};
 use mux_proto::mux::v1::{FetchInvoiceRequest, FetchInvoiceResponse};
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct CreateOfferRequest {
-    #[prost(string, tag = "1")]
-    description: String,
-    #[prost(uint64, tag = "2")]
-    amount_msat: u64,
-    #[prost(uint64, tag = "3")]
-    absolute_expiry: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct CreateOfferResponse {
-    #[prost(string, tag = "1")]
-    offer: String,
-}
 
 const FREEBIE: [&str; 2] =
     ["--protocol.onion-msg-freebie-kbps=64", "--protocol.onion-msg-freebie-burst-bytes=131072"];
