@@ -152,8 +152,7 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
     // LND 0.21 and older proxies would drop the field, and give the fee of a forbidden route.
     if !request.outgoing_chan_ids.is_empty() {
         return Err(Status::unimplemented(
-            "the cluster cannot restrict an estimate by outgoing_chan_ids: leave it out, or call the front node that has \
-             the channel",
+            "the cluster cannot restrict an estimate by outgoing_chan_ids: leave it out",
         ));
     }
     let query = Query::of(&call, &request)?;
