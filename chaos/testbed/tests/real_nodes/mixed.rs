@@ -246,7 +246,10 @@ async fn a_payer_gains_nothing_by_closing_its_channel_around_a_restart_of_cln(ba
     let refused = net.network.cluster.muxcli(0, &settle).await.unwrap();
     assert!(refused.err.contains("the channel is not active"), "{refused:?}");
     net.carol.restart().await;
-    net.network.wait_state(hash_of(&undecided), InvoiceState::Open).await;
+    net.wait_ready().await;
+    // CLN replays the part, and its channel is still closing.
+    let refused = net.network.cluster.muxcli(0, &settle).await.unwrap();
+    assert!(!refused.done(), "{refused:?}");
     client.cancel(hash_of(&undecided), &undecided.payment_request).await.unwrap();
     paying.await.unwrap().unwrap_err();
     net.dave.process.kill().await.unwrap();

@@ -170,6 +170,7 @@ async fn the_claim_of_an_equal_part_does_not_settle_a_part_whose_channel_lnd_has
 async fn a_claim_is_proved_although_lnd_does_not_deliver_its_htlc_from_the_chain() {
     let rig = ClaimFixture::start(TestLnd::start().await, Arc::new(LocalConsensus::new(1, TIME))).await;
     let (lnd, chan_id) = (&rig.lnd, ALIAS + 1);
+    lnd.set_flags(|flags| flags.version = Some("0.22.0-beta".into()));
     rig.open_with_part(chan_id, 1, AMOUNT);
     lnd.run(Command::SetStageLimit(SetStageLimitRequest {
         chan_id,
