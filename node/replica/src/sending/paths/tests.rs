@@ -30,7 +30,9 @@ fn invoice(msat: u64, paths: &[(u8, u8)]) -> ForeignInvoice {
     let path = |&(first, hops): &(u8, u8)| PaymentPath {
         first_node: key(first),
         path_key: key(first),
-        hops: (0..hops).map(|at| BlindedHop { node_id: key(100 + at), encrypted_data: vec![1] }).collect(),
+        hops: (0..hops)
+            .map(|at| BlindedHop { node_id: key(100 + 10 * first + at), encrypted_data: vec![1] })
+            .collect(),
         fee_base_msat: 0,
         fee_ppm: 0,
         cltv_delta: 40,
