@@ -59,6 +59,7 @@ fn comparable(mut payment: Payment) -> Payment {
     for htlc in &mut payment.htlcs {
         (htlc.attempt_id, htlc.attempt_time_ns, htlc.resolve_time_ns) = (0, 0, 0);
         htlc.preimage = vec![0; htlc.preimage.len()].into();
+        htlc.route.iter_mut().for_each(|route| route.source_pub_key.clear());
         for hop in htlc.route.iter_mut().flat_map(|route| &mut route.hops) {
             hop.mpp_record.iter_mut().for_each(|record| record.payment_addr.clear());
         }
