@@ -72,12 +72,18 @@ struct OpenCall {
     channels: Vec<String>,
     /// The last height at which the HTLC's channel was not on chain.
     off_chain_at: u32,
+    /// Whether the last list showed the HTLC's channel on chain.
+    is_on_chain: bool,
+    /// The proxy's answer, which waits until a list shows that CLN still has the HTLC.
+    deferred: Option<Answer>,
 }
 
 /// What the plugin does with a call after a block.
 enum Deadline {
     Keep,
     Fail,
+    /// Passes on the deferred answer.
+    Answer(Answer),
     /// Gives up the call without an answer. CLN frees the HTLCs of a channel that it forgets, and an answer would make
     /// it use that memory.
     Abandon,
@@ -106,7 +112,10 @@ impl OpenCall {
         if !is_on_chain {
             self.off_chain_at = height;
         }
-        if height < call.auto_fail_height(is_on_chain) {
+        self.is_on_chain = is_on_chain;
+        if let Some(answer) = self.deferred.take() {
+            Deadline::Answer(answer)
+        } else if height < call.auto_fail_height(is_on_chain) {
             Deadline::Keep
         } else if is_remembered(self.off_chain_at) {
             Deadline::Fail
@@ -194,7 +203,9 @@ impl Plugin {
         };
         let htlc = if let Some(Event::Htlc(_, htlc)) = &event { Some(htlc.clone()) } else { None };
         let is_late = htlc.as_ref().is_some_and(|htlc| self.height() >= htlc.auto_fail_height(false));
-        self.calls.insert(call, OpenCall { id, htlc, channels: Vec::new(), off_chain_at: self.height() });
+        let (channels, off_chain_at) = (Vec::new(), self.height());
+        self.calls
+            .insert(call, OpenCall { id, htlc, channels, off_chain_at, is_on_chain: false, deferred: None });
         match event {
             Some(event) => self.publish(event),
             None => self.answer(call, &Answer::Continue),
@@ -269,7 +280,13 @@ impl Plugin {
                 self.send(client, &FromPlugin::Response(id, Err(format!("{NOT_PERMITTED} {method}"))));
             }
             Ok(ToPlugin::Answer(call, answer)) if self.interceptor == Some(client) => {
-                self.answer(call, &answer)
+                match self.calls.get_mut(&call).filter(|open| open.is_on_chain) {
+                    Some(open) => {
+                        open.deferred.get_or_insert(answer);
+                        self.check_deadlines();
+                    }
+                    None => self.answer(call, &answer),
+                }
             }
             Ok(ToPlugin::Answer(..) | ToPlugin::Ping) | Err(_) => {}
         }
@@ -346,6 +363,10 @@ impl Plugin {
         for (call, deadline) in deadlines {
             match deadline {
                 Deadline::Keep => continue,
+                Deadline::Answer(answer) => {
+                    self.answer(call, &answer);
+                    continue;
+                }
                 Deadline::Fail => self.answer(call, &Answer::Fail),
                 Deadline::Abandon => drop(self.calls.remove(&call)),
             }
