@@ -559,10 +559,6 @@ pub struct OpenChannelRequest {
     /// The alias that GetNodeInfo returns for `remote_pubkey`, until the simulator's process exits.
     #[prost(string, tag = "8")]
     pub remote_alias: ::prost::alloc::string::String,
-    /// If not 0, the channel has been open for this long, so no event shows it as pending. ListChannels reports this as its
-    /// `lifetime`, and 1 after a Restart, until the simulator's process exits. Other channels have no `lifetime`.
-    #[prost(uint32, tag = "40")]
-    pub lifetime_s: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenChannelResponse {

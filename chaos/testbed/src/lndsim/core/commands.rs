@@ -104,12 +104,10 @@ impl Core {
                 output_index: 0,
                 ..Default::default()
             };
-            if request.lifetime_s == 0 {
-                self.channel_event(
-                    event::UpdateType::PendingOpenChannel,
-                    event::Channel::PendingOpenChannel(funding),
-                );
-            }
+            self.channel_event(
+                event::UpdateType::PendingOpenChannel,
+                event::Channel::PendingOpenChannel(funding),
+            );
             self.channel_event(event::UpdateType::OpenChannel, event::Channel::OpenChannel(channel));
         }
         Ok(reply)

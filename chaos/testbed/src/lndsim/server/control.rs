@@ -141,12 +141,6 @@ impl Control for NodeService {
         if !request.remote_alias.is_empty() {
             self.node.aliases.lock().insert(request.remote_pubkey.clone(), request.remote_alias.clone());
         }
-        if request.lifetime_s != 0 {
-            if request.chan_id == 0 {
-                return Err(Status::invalid_argument("lifetime_s needs a chan_id"));
-            }
-            self.node.lifetimes.lock().insert(request.chan_id, request.lifetime_s);
-        }
         match self.run(Command::OpenChannel(request))? {
             Reply::Opened(chan_id, channel_point) => {
                 Ok(Response::new(ctl::OpenChannelResponse { chan_id, channel_point }))
@@ -229,7 +223,6 @@ impl Control for NodeService {
     }
 
     async fn restart(&self, request: Request<ctl::RestartRequest>) -> RpcResult<ctl::Empty> {
-        self.node.lifetimes.lock().values_mut().for_each(|seconds| *seconds = 1);
         self.done(Command::Restart(request.into_inner()))
     }
 

@@ -39,11 +39,7 @@ impl Lightning for NodeService {
     async fn list_channels(&self, request: Request<ListChannelsRequest>) -> RpcResult<ListChannelsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ListChannels")?;
         self.node.until_unblocked(BlockingQuery::Channels).await;
-        let mut listed = self.node.read(|core| core.list_channels(request.get_ref()));
-        for channel in &mut listed.channels {
-            channel.lifetime = self.node.lifetimes.lock().get(&channel.chan_id).copied().map_or(0, i64::from);
-        }
-        Ok(Response::new(listed))
+        Ok(Response::new(self.node.read(|core| core.list_channels(request.get_ref()))))
     }
 
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> RpcResult<ListPeersResponse> {

@@ -77,8 +77,6 @@ pub(super) struct NodeRuntime {
     streams_total: AtomicU64,
     /// The aliases of peers, by public key in hexadecimal.
     pub(super) aliases: Mutex<HashMap<String, String>>,
-    /// The `lifetime` in seconds of the channels that were opened with one, by channel id.
-    pub(super) lifetimes: Mutex<HashMap<u64, u32>>,
     /// The connections of Lightning peers.
     pub(super) peers: Mutex<Weak<Peer>>,
     /// The `pubkey@host:port` at which they connect. An in-process node has none.
@@ -135,7 +133,6 @@ impl NodeRuntime {
             }),
             streams: Mutex::default(),
             aliases: Mutex::default(),
-            lifetimes: Mutex::default(),
             peers: Mutex::default(),
             uri: OnceLock::new(),
             streams_total: AtomicU64::new(0),
