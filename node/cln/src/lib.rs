@@ -1,6 +1,6 @@
 //! Core Lightning (CLN) as a front node.
 //!
-//! CLN fails every HTLC that a plugin holds when that plugin dies. The work is therefore split between two processes:
+//! `lightningd` exits when an `important-plugin` dies. The work is therefore split between two processes:
 //!
 //! * [`plugin`] runs inside CLN and only holds HTLCs. It lives as long as `lightningd` does.
 //! * [`backend`] runs in `muxd proxy`, which may crash or be upgraded at any time. It serves the calls that the proxy

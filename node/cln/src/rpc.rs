@@ -65,16 +65,17 @@ pub(crate) struct HookOnion {
     pub(crate) outgoing_cltv_value: BlockHeight,
     #[serde(with = "hex_bytes")]
     pub(crate) next_onion: Vec<u8>,
-    /// Whether the front node forwards the HTLC within a blinded path. Only the plugin knows this.
-    #[serde(default, rename = "payload", deserialize_with = "is_blinded_forward", skip_serializing)]
-    pub(crate) is_blinded: bool,
+    /// The front node's own payload, which starts with its length.
+    #[serde(default, with = "hex_bytes")]
+    payload: Vec<u8>,
 }
 
-/// Reads a payload in hexadecimal, which starts with its length. CLN permits only the records 10 and 12 in a blinded
-/// forward, and requires record 2 in any other (common/onion_decode.c).
-fn is_blinded_forward<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
-    let payload = hex::decode(String::deserialize(from)?).unwrap_or_default();
-    Ok(matches!(payload[..], [0..=0xfc, 10, ..] | [0xfd, _, _, 10, ..]))
+impl HookOnion {
+    /// Returns whether the front node forwards the HTLC within a blinded path. CLN permits only the records 10 and 12 in
+    /// such a payload, and requires record 2 in any other (common/onion_decode.c).
+    pub(crate) fn is_blinded(&self) -> bool {
+        matches!(self.payload[..], [0..=0xfc, 10, ..] | [0xfd, _, _, 10, ..])
+    }
 }
 
 impl HookCall {

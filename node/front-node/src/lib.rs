@@ -71,7 +71,7 @@ pub use local_lnd::LocalLnd;
 pub use logged_errors::LoggedErrors;
 pub use net::{LndListener, LndNet};
 pub use new_htlcs::{ChannelSnapshot, Commitment, NewHtlcTracker};
-pub use release::{CLN_PREFIX, NodeRelease};
+pub use release::{CLN_PREFIX, KEEPS_HTLCS, NodeRelease};
 pub use replay_guard::guarded_resume;
 pub use tls::{PinnedCertificates, TlsError};
 pub use tls_net::TlsNet;

@@ -6,6 +6,9 @@ use std::fmt;
 /// The text before the version that a proxy reports for a Core Lightning node.
 pub const CLN_PREFIX: &str = "Core Lightning ";
 
+/// The text after that version if the node keeps its held HTLCs when the plugin dies.
+pub const KEEPS_HTLCS: &str = " with important-plugin";
+
 /// The releases of one implementation that matter. A test compares them with the table of backends in `docs/promises.md`.
 struct Milestones {
     name: &'static str,
@@ -31,6 +34,8 @@ pub struct NodeRelease {
     pub kind: NodeKind,
     /// The numbers, such as `0.22.0`. Empty if the node reports none, which counts as too old.
     numbers: String,
+    /// Whether the node's setup keeps held HTLCs, which only Core Lightning's may not.
+    keeps_htlcs: bool,
 }
 
 impl NodeRelease {
@@ -40,7 +45,8 @@ impl NodeRelease {
         let (kind, version) =
             version.strip_prefix(CLN_PREFIX).map_or((NodeKind::Lnd, version), |rest| (NodeKind::Cln, rest));
         let mut parts = version.trim_start_matches('v').split(|c: char| !c.is_ascii_digit() && c != '.');
-        Self { kind, numbers: parts.next().unwrap_or_default().to_owned() }
+        let keeps_htlcs = kind == NodeKind::Lnd || version.contains(KEEPS_HTLCS);
+        Self { kind, numbers: parts.next().unwrap_or_default().to_owned(), keeps_htlcs }
     }
 
     /// Returns whether the release is new enough for a cluster.
@@ -55,7 +61,20 @@ impl NodeRelease {
     /// Lightning before 26.06.10 fails the held HTLCs of a closing channel when it starts.
     #[must_use]
     pub fn carries_holds(&self) -> bool {
-        ordinal(&self.numbers) >= ordinal(self.milestones().first_with_holds)
+        self.keeps_htlcs && ordinal(&self.numbers) >= ordinal(self.milestones().first_with_holds)
+    }
+
+    /// Describes what a node of this kind needs to carry hold invoices.
+    #[must_use]
+    pub fn needed_for_holds(&self) -> String {
+        let Milestones { name, first_with_holds, .. } = self.milestones();
+        let setup = match self.kind {
+            NodeKind::Lnd => "",
+            NodeKind::Cln => {
+                ", a proxy of 0.11.0 or later, and the plugin of that release as an `important-plugin`"
+            }
+        };
+        format!("{name}{first_with_holds} or later{setup}")
     }
 
     /// Checks that the node may be added to a cluster.
@@ -126,10 +145,11 @@ mod tests {
             ("0.100.0-beta.rc1", [true, true, true]),
             ("Core Lightning basedon", [false, false, false]),
             ("Core Lightning 26.06rc1", [false, false, false]),
-            ("Core Lightning v26.06.9", [false, false, false]),
-            ("Core Lightning v26.06.10-modded", [true, true, false]),
-            ("Core Lightning v26.12", [true, true, false]),
-            ("Core Lightning v40.03", [true, true, true]),
+            ("Core Lightning v26.06.9 with important-plugin", [false, false, false]),
+            ("Core Lightning v26.06.10-modded with important-plugin", [true, true, false]),
+            ("Core Lightning v26.12 with important-plugin", [true, true, false]),
+            ("Core Lightning v26.12", [true, false, false]),
+            ("Core Lightning v40.03 with important-plugin", [true, true, true]),
         ] {
             let release = NodeRelease::of(version);
             let found = [release.is_supported(), release.carries_holds(), release.untested().is_some()];

@@ -28,6 +28,10 @@ impl From<CircuitKey> for HtlcId {
     }
 }
 
+/// The key in [`HtlcRequest::custom_records`] with which a proxy marks an HTLC that Core Lightning forwards within a blinded
+/// path. CLN does not store such an HTLC's path key, and fails it after a restart. LND reports only keys from 65,536.
+pub const BLINDED_MARK: u64 = 10;
+
 /// An intercepted HTLC that waits for a [`Resolution`].
 ///
 /// The fields are not validated, because the proxy must pass them to its clients unchanged.

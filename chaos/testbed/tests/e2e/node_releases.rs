@@ -43,6 +43,8 @@ async fn the_feature_level_waits_for_an_old_lnd_and_hold_invoices_use_the_newest
     world.cluster.wait_newest_level(SOON).await.unwrap();
     world.wait_hold_nodes(&[ALICE]).await;
     world.settle_hold(&preimage, holding).await;
+    let report = world.try_cli(0, &["doctor"]).await.out;
+    assert!(report.contains("Hold invoices through bob need LND 0.22.0 or later."), "{report}");
     world.set_lnd_version(BOB, "0.22.0-beta").await;
     world.wait_hold_nodes(&[ALICE, BOB]).await;
     world.check_ledger().await;

@@ -108,7 +108,7 @@ pub(super) fn choose_for_hold(
     if usable.is_empty() && state.active_front_nodes().next().is_some() {
         return Err(ApiError::Precondition(
             "no enabled front node carries hold invoices, because a payer could take the payment back: upgrade one to \
-             LND 0.22, or to Core Lightning 26.06.10 in a cluster of feature level 15 (docs/hold-invoices.md)"
+             LND 0.22, or to Core Lightning 26.06.10 with the current plugin and proxy (docs/hold-invoices.md)"
                 .into(),
         ));
     }

@@ -15,7 +15,9 @@ use mux_proto::routerrpc::{
     SettleEvent,
 };
 use muxd_front_node::adapter::{request_to_lnd, resolution_from_lnd};
-use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcAction, HtlcChanges, HtlcId, HtlcRequest};
+use muxd_lightning::htlc::{
+    BLINDED_MARK, Failure, FrontNodeCode, HtlcAction, HtlcChanges, HtlcId, HtlcRequest,
+};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use tokio::sync::mpsc;
@@ -51,6 +53,11 @@ fn request(id: HtlcId, held: &HeldHtlc, outgoing: Option<u64>) -> ForwardHtlcInt
         outgoing_requested_node_id: onion.next_node_id.map(|node| node.0.to_vec().into()).unwrap_or_default(),
         onion_blob: onion.next_onion.clone().into(),
         auto_fail_height: i32::try_from(held.hook.auto_fail_height(held.is_on_chain)).unwrap_or(i32::MAX),
+        custom_records: onion
+            .is_blinded()
+            .then(|| (BLINDED_MARK, [].as_slice().into()))
+            .into_iter()
+            .collect(),
         ..HtlcRequest::default()
     })
 }
@@ -251,5 +258,27 @@ impl Session {
         }
         self.plugin.answer(held.call, answer);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blinded_forward_is_marked_after_its_way_from_the_plugin_to_the_proxy() {
+        for (payload, is_marked) in [("030a0100", true), ("0302010a", false)] {
+            let call = serde_json::json!({
+                "htlc": {
+                    "short_channel_id": "1x1x0", "id": 0, "amount_msat": 1, "cltv_expiry": 200, "payment_hash": "11".repeat(32),
+                },
+                "onion": { "forward_msat": 1, "outgoing_cltv_value": 150, "next_onion": "00", "payload": payload },
+            });
+            let sent = serde_json::to_string(&serde_json::from_value::<HookCall>(call).unwrap()).unwrap();
+            let hook = serde_json::from_str(&sent).unwrap();
+            let held = HeldHtlc { call: CallId(1), hook, is_on_chain: false, recorded: None };
+            let request = request(HtlcId { chan_id: 1, htlc_id: 0 }, &held, None);
+            assert_eq!(request.custom_records.contains_key(&BLINDED_MARK), is_marked, "{payload}");
+        }
     }
 }

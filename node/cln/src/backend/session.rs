@@ -11,10 +11,10 @@ use crate::rpc::{Block, PeerChannel, PeerChannels, Scid};
 use mux_machine::types::{BlockHeight, NodePubkey};
 use mux_proto::lnrpc::{Chain, ChannelAcceptRequest, ChannelEventUpdate, GetInfoResponse};
 use mux_proto::routerrpc::HtlcEvent;
-use muxd_front_node::{CLN_PREFIX, gate::OLD_PLUGIN_SUFFIX};
+use muxd_front_node::{CLN_PREFIX, KEEPS_HTLCS, gate::OLD_PLUGIN_SUFFIX};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
@@ -45,8 +45,18 @@ impl Info {
     }
 }
 
+/// Returns whether `lightningd` exits if the plugin dies. Otherwise, it would fail the held HTLCs. A plugin before 0.11.0,
+/// which also does not mark blinded HTLCs, refuses the call.
+async fn is_important(plugin: &PluginClient) -> bool {
+    let listed = plugin.call::<Value>("listconfigs", json!({ "config": "important-plugin" })).await;
+    let listed = listed.unwrap_or_default();
+    let paths = listed["configs"]["important-plugin"]["values_str"].as_array().into_iter().flatten();
+    paths.filter_map(Value::as_str).any(|path| path.ends_with("mux-cln-plugin"))
+}
+
 pub(super) struct Session {
     pub(super) plugin: PluginClient,
+    is_plugin_important: bool,
     pub(super) node: NodePubkey,
     pub(super) ids: Mutex<ChannelIds>,
     /// Held while new channel ids and scids are saved.
@@ -92,6 +102,7 @@ impl Session {
             // After a rescan or a reorganization, the stored block can be above the tip.
             block_time: watch::Sender::new(Store(&plugin).block_time().await?.up_to(info.blockheight)),
             clock,
+            is_plugin_important: is_important(&plugin).await,
             plugin,
             node: info.id,
             ids: Mutex::new(ids),
@@ -202,6 +213,7 @@ impl Session {
             info.blockheight == 0 || info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_some();
         let time = if is_syncing { BlockTime::default() } else { self.time_of_block(info.blockheight).await };
         let suffix = if time.is_estimated { OLD_PLUGIN_SUFFIX } else { "" };
+        let keeps_htlcs = if self.is_plugin_important { KEEPS_HTLCS } else { "" };
         let block = self.block.borrow().clone();
         let network = if info.network == "bitcoin" { "mainnet".to_owned() } else { info.network };
         Ok(GetInfoResponse {
@@ -211,7 +223,7 @@ impl Session {
             block_hash: hex::encode(block.hash_at(info.blockheight)),
             synced_to_chain: !is_syncing && time.is_recent((self.clock)()),
             best_header_timestamp: time.unix_s.cast_signed(),
-            version: format!("{CLN_PREFIX}{}{suffix}", info.version),
+            version: format!("{CLN_PREFIX}{}{keeps_htlcs}{suffix}", info.version),
             #[allow(deprecated, reason = "LND still sets it")]
             chains: vec![Chain { chain: "bitcoin".into(), network }],
             require_htlc_interceptor: true,

@@ -16,7 +16,7 @@ pub(super) fn hook_result(answer: &Answer, htlc: Option<&HookCall>) -> Value {
     match (answer, htlc) {
         // At the start of a blinded path, CLN hides its own failures, but not those of a plugin.
         (Answer::Fail | Answer::FailOnion(_) | Answer::FailBadOnion(_), Some(htlc))
-            if htlc.onion.is_blinded =>
+            if htlc.onion.is_blinded() =>
         {
             json!({ "result": "fail", "failure_message": INVALID_ONION_BLINDING })
         }

@@ -22,7 +22,11 @@ const PACKET_BYTES_MAX: usize = 65_535 - 2 - 33 - 2;
 
 pub(super) fn is_permitted(method: &str, params: &Value) -> bool {
     let is_own_key = params["key"][0] == DATASTORE_PREFIX;
-    READ_METHODS.contains(&method) || (matches!(method, "datastore" | "listdatastore") && is_own_key)
+    // Other options contain passwords.
+    let is_plugin_list = method == "listconfigs" && *params == json!({ "config": "important-plugin" });
+    READ_METHODS.contains(&method)
+        || is_plugin_list
+        || (matches!(method, "datastore" | "listdatastore") && is_own_key)
 }
 
 /// Returns whether this is a permitted call for onion messages. A proxy can neither choose an address, nor disconnect a

@@ -47,6 +47,9 @@ impl Core {
                 let channels = listed().filter(|channel| is_ours && channel.in_graph());
                 json!({ "channels": Vec::from_iter(channels.map(|channel| self.half_channel(channel))) })
             }
+            "listconfigs" => {
+                json!({ "configs": { "important-plugin": { "values_str": ["mux-cln-plugin"] } } })
+            }
             "listnodes" => json!({ "nodes": [] }),
             "listchannelmoves" => json!({ "channelmoves": self.moves_from(false, params) }),
             "listchainmoves" => json!({ "chainmoves": self.moves_from(true, params) }),

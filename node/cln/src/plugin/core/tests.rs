@@ -92,24 +92,47 @@ fn after_a_proxy_disconnects_forwards_resume_and_the_next_proxy_gets_the_held_ht
     );
 }
 
-/// Holds one HTLC, and adds blocks at which these channels carry it. Returns the results and the number of open calls.
-fn after_blocks(blocks: &[(u32, &[(&str, &str)])]) -> (Vec<String>, usize) {
-    let mut plugin = Plugin::default();
-    plugin.handle_lightningd(&hook(0, &to(VIRTUAL)).to_string());
+/// Responds to the plugin's request for the channels with these, which all carry HTLC 0.
+fn list(plugin: &mut Plugin, channels: &[(&str, &str)]) {
     let htlc = json!({
         "direction": "in", "id": 0, "amount_msat": 1_000, "expiry": EXPIRY, "payment_hash": "11".repeat(32), "state": "",
     });
+    let channel = |(scid, state)| json!({ "channel_id": scid, "short_channel_id": scid, "state": state, "htlcs": [htlc] });
+    let channels = Vec::from_iter(channels.iter().copied().map(channel));
+    let request = outputs(plugin).1.remove(0);
+    plugin.handle_response(&json!({ "id": request["id"], "result": { "channels": channels } }).to_string());
+}
+
+/// Holds one HTLC, and adds blocks at which these channels carry it.
+fn holding(blocks: &[(u32, &[(&str, &str)])]) -> Plugin {
+    let mut plugin = Plugin::default();
+    plugin.handle_lightningd(&hook(0, &to(VIRTUAL)).to_string());
     for (height, channels) in blocks {
         let block =
             json!({ "method": "block_added", "params": { "block_added": { "height": height, "hash": "" } } });
         plugin.handle_lightningd(&block.to_string());
-        let channel = |(scid, state)| json!({ "channel_id": scid, "short_channel_id": scid, "state": state, "htlcs": [htlc] });
-        let channels = Vec::from_iter(channels.iter().copied().map(channel));
-        let request = outputs(&mut plugin).1.remove(0);
-        plugin
-            .handle_response(&json!({ "id": request["id"], "result": { "channels": channels } }).to_string());
+        list(&mut plugin, channels);
     }
+    plugin
+}
+
+/// Returns the results and the number of open calls.
+fn after_blocks(blocks: &[(u32, &[(&str, &str)])]) -> (Vec<String>, usize) {
+    let mut plugin = holding(blocks);
     (outputs(&mut plugin).0, plugin.calls.len())
+}
+
+#[test]
+fn an_answer_for_a_closed_channel_is_passed_on_only_if_cln_still_has_the_htlc() {
+    let closed = &[("100x1x0", "ONCHAIN")][..];
+    for (channels, expected) in [(closed, &["cln:0 resolve"][..]), (&[], &[])] {
+        let mut plugin = holding(&[(50, closed)]);
+        let (client, call) = (intercept(&mut plugin), *plugin.calls.keys().next().unwrap());
+        plugin.handle_proxy(client, &frame(&ToPlugin::Answer(call, Answer::Settle([7; 32]))));
+        list(&mut plugin, channels);
+        assert_eq!(outputs(&mut plugin).0, expected);
+        assert!(plugin.calls.is_empty());
+    }
 }
 
 #[test]
@@ -141,6 +164,8 @@ fn a_proxy_can_neither_spend_nor_touch_other_plugins_data() {
         ("getinfo", json!({}), true),
         ("datastore", json!({ "key": ["mux", "ledger"] }), true),
         ("datastore", json!({ "key": ["commando"] }), false),
+        ("listconfigs", json!({ "config": "important-plugin" }), true),
+        ("listconfigs", json!({}), false),
         ("listdatastore", json!({}), false),
         ("listdatastore", json!([["mux"]]), false),
         ("listpeers", json!({}), true),

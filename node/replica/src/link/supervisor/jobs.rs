@@ -19,7 +19,7 @@ use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, ReplicaId};
 use muxd_common::task;
 use muxd_front_node::LndClient;
 use muxd_front_node::stream::AnswerSender;
-use muxd_lightning::htlc::{HtlcAction, HtlcRequest, Resolution};
+use muxd_lightning::htlc::{BLINDED_MARK, HtlcAction, HtlcRequest, Resolution};
 use muxd_lightning::screen::Screened;
 use muxd_lightning::screen::{HtlcScreener, RejectCause, ScreenContext};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ pub(super) enum JobResult {
     ForceCloseEnded {
         chan_id: u64,
     },
-    /// A proxy has settled this HTLC on chain.
+    /// A proxy has settled this HTLC on chain, or the close of its channel has confirmed.
     SettledOnChain(HtlcId),
     /// The permission check returned whether the macaroon permits closing channels.
     MayClose(bool),
@@ -335,9 +335,15 @@ impl JobSpawner {
                 answers::preimage(&htlc.hash, &htlc.secret, htlc.preimage.as_ref(), &*self.screener).ok(),
             )
         };
-        let htlcs = htlcs.iter().map(with_preimage).collect();
+        let htlcs: Vec<_> = htlcs.iter().map(with_preimage).collect();
         task::spawn(async move {
-            Box::pin(muxd_front_node::rescue::force_close(&client, &alias, chan_id, htlcs)).await;
+            let closing = muxd_front_node::rescue::force_close(&client, &alias, chan_id, htlcs.clone());
+            let found = Box::pin(closing).await;
+            for (htlc_id, _) in htlcs {
+                if found.is_on_chain && !found.resolved.contains(&htlc_id) {
+                    let _ = events.send(JobResult::SettledOnChain(HtlcId { chan_id, htlc_id })).await;
+                }
+            }
             let _ = events.send(JobResult::ForceCloseEnded { chan_id }).await;
         });
     }
@@ -375,7 +381,7 @@ fn screen_all(
             // An invoice whose preimage the application supplied has the same terms as a hold invoice.
             if let Screened::Offer(part) = &screened
                 && part.terms.kind == InvoiceKind::Hold
-                && bars_holds
+                && (bars_holds || request.custom_records.contains_key(&BLINDED_MARK))
                 && cell.find_invoice(&part.hash)?.is_none_or(|found| found.invoice.needs_preimage())
             {
                 return Ok(ScreenResult::Barred);

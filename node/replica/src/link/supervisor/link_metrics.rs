@@ -72,7 +72,6 @@ impl LinkMetrics {
             .set(f64::from(u32::try_from(htlcs).unwrap_or(u32::MAX)));
     }
 
-    /// Records the number of channels that may not carry hold invoices.
     /// Counts an attempt to open the stream as a reconnect, except for the first attempt.
     pub(super) fn opening(&mut self) {
         if std::mem::replace(&mut self.opened, true) {

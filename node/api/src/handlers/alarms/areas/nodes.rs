@@ -139,7 +139,12 @@ pub(in crate::handlers) fn version_notes(views: &[FrontNodeView]) -> Vec<String>
              docs/promises.md#backends."
         ))
     };
-    views.iter().filter_map(note).collect()
+    let without_holds = |view: &FrontNodeView| {
+        let release =
+            view.release.as_ref().filter(|release| release.is_supported() && !release.carries_holds())?;
+        Some(format!("Hold invoices through {} need {}.", view.alias, release.needed_for_holds()))
+    };
+    views.iter().flat_map(|view| [note(view), without_holds(view)]).flatten().collect()
 }
 
 fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
