@@ -17,7 +17,7 @@ const NAMES: &str = "{names}";
 const REASONS: &[(&[&str], &str)] = &[
     (
         &["/DeletePayment", "/DeleteAllPayments"],
-        "the cluster removes old payments by itself, after `muxcli settings --keep-finished`. Do not delete payments \
+        "`muxcli settings --keep-finished` removes failed payments and the details of old ones. Do not delete payments \
          on a front node: the cluster needs those records to pay only once",
     ),
     (

@@ -20,7 +20,7 @@ pub(in crate::handlers::lnd) async fn query_routes(
 ) -> Result<QueryRoutesResponse, Status> {
     if let Some(field) = unsupported_field(&request, &call.context.keys.node_pubkey().to_string()) {
         return Err(Status::unimplemented(format!(
-            "the cluster cannot restrict a route by {field}: leave it out, or call a front node"
+            "the cluster cannot restrict a route by {field}: leave it out"
         )));
     }
     if request.blinded_payment_paths.is_empty() && request.pub_key.parse::<NodePubkey>().is_err() {
