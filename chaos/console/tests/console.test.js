@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 import { describe, test } from "node:test";
 import { DESKTOP, PHONE, audit, click, go, run, sees, until, withDemo } from "./support.js";
 
-const HOSTILE = `=1+1<img src=x onerror=alert(1)>"'&amp;\u202e`;
+const HOSTILE = `=1+1<img src=x onerror=alert(1)>"'&amp;`;
 
 describe("a cluster's console", () => {
   const demo = withDemo();
@@ -96,11 +96,11 @@ describe("a cluster's console", () => {
     const page = await demo.page("invoices");
     const hash = await create(page, { amount: "1001 msat", description: HOSTILE });
     assert((await demo.act({ pay: { hash } })).ok);
-    await demo.act({ add_peer: HOSTILE });
-    await demo.json("webhook", "add", `${demo.console}demo/webhook`, "--description", HOSTILE.slice(0, -1));
+    await demo.act({ add_peer: `${HOSTILE}\u202e` });
+    await demo.json("webhook", "add", `${demo.console}demo/webhook`, "--description", HOSTILE);
     for (const route of [`invoices/${hash}`, "firewall", "webhooks", "invoices"]) {
       await go(page, route);
-      await sees(page, HOSTILE.slice(0, -1));
+      await sees(page, HOSTILE);
       assert.equal(await page.locator("main img").count(), 0, route);
     }
     await click(page, "Export CSV");

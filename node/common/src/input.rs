@@ -7,6 +7,7 @@
 //! * [`amount`], [`duration`], [`count`], [`switch`], [`address`] and [`identifier`] accept units, schemes, ports and
 //!   other text that is often copied with a value.
 //! * [`payment_request`] parses BOLT 11, and recognizes formats that are mistaken for it.
+//! * [`description`] validates the text of a new invoice, offer or Lightning address.
 //! * [`encoded`] decodes bytes that were saved as hexadecimal or Base64 text. For text files, see
 //!   [`mux_raft_io::text_file`].
 //! * [`credential`] reads a front node's certificate or macaroon, which may be inside a join file.
@@ -17,6 +18,7 @@ pub mod address;
 pub mod amount;
 pub mod count;
 pub mod credential;
+pub mod description;
 pub mod duration;
 pub mod encoded;
 pub mod foreign_invoice;

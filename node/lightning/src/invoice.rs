@@ -9,7 +9,7 @@
 
 mod blinded;
 mod create;
-mod encode;
+pub(crate) mod encode;
 mod fallback;
 mod parse;
 mod payable;

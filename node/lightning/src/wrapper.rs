@@ -4,7 +4,7 @@
 //! with one LND would leave the payment in flight until it restarts.
 
 use crate::blinding::{BlindedInvoice, PaymentPath};
-use crate::invoice::currency;
+use crate::invoice::{currency, encode};
 use crate::keys::Network;
 use bitcoin::bech32::{ByteIterExt as _, Fe32};
 use bitcoin::hashes::{Hash as _, sha256};
@@ -14,7 +14,7 @@ use lightning_invoice::{
 use mux_machine::machine::sending::ORDER_BYTES_MAX;
 use muxd_common::input::foreign_invoice::{BLINDED_PATH_TAG, ForeignInvoice};
 use rand::RngCore;
-use secp256k1::{PublicKey, SECP256K1, SecretKey};
+use secp256k1::{PublicKey, SecretKey};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -116,10 +116,11 @@ pub fn wrap(
     let features = [if invoice.allows_mpp { 0b101 } else { 0b001 }, 0, 0b1_0000, 0];
     raw.data.tagged_fields.push(RawTaggedField::UnknownSemantics(field(FEATURES_TAG, &features.map(group))));
     raw.data.tagged_fields.extend(path_fields(invoice)?);
-    Ok(sign(raw, rng))
+    sign(raw, rng).ok_or(WrapError::OutOfRange)
 }
 
 /// Returns a payment request that has only the blinded paths at these positions, and otherwise the same terms.
+/// Returns the original if that request would be ambiguous.
 pub fn with_paths(invoice: &ForeignInvoice, positions: &[usize], rng: &mut impl RngCore) -> String {
     let mut raw = RawBolt11Invoice::clone(invoice);
     let mut counter = 0..;
@@ -131,7 +132,7 @@ pub fn with_paths(invoice: &ForeignInvoice, positions: &[usize], rng: &mut impl 
         }
         field => !matches!(field, RawTaggedField::KnownSemantics(TaggedField::PayeePubKey(_))),
     });
-    sign(raw, rng)
+    sign(raw, rng).unwrap_or_else(|| invoice.text().to_owned())
 }
 
 /// Returns whether paths, given by their first node and blinded keys, share only first nodes.
@@ -235,7 +236,7 @@ fn group(number: usize) -> Fe32 {
     Fe32::try_from(number.to_le_bytes()[0] % 32).unwrap_or(Fe32::Q)
 }
 
-fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> String {
+fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> Option<String> {
     let key = loop {
         let mut bytes = [0; 32];
         rng.fill_bytes(&mut bytes);
@@ -243,8 +244,7 @@ fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> String {
             break key;
         }
     };
-    let Ok(signed) = raw.sign(|hash| Ok::<_, !>(SECP256K1.sign_ecdsa_recoverable(hash, &key)));
-    signed.to_string()
+    encode::signed(raw, &key)
 }
 
 #[cfg(test)]

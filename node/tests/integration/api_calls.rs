@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod definition;
+mod descriptions;
 mod ending;
 mod events;
 mod failures;

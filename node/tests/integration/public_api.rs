@@ -119,7 +119,6 @@ use muxd::input::duration::{
 };
 use muxd::input::encoded::{decode as _, is_of_lnd as _, macaroon as _};
 use muxd::input::identifier::{identifier_of as _, parse_identifier as _};
-use muxd::input::payment_request::{NotPayable as _, parse_payment_request as _};
 use muxd::input::shown::{json as _, line as _, lines as _};
 use muxd::input::switch::switch as _;
 use muxd::invoice::{

@@ -14,6 +14,7 @@ use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::model::{Invoice, InvoiceState, InvoiceTerms};
 use mux_raft::machine::{Command, Rejection, Reply, RequestId, State};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
+use muxd_common::input::description;
 use muxd_lightning::invoice::{self, FallbackAddress, InvoiceDescription, InvoiceHash, InvoiceSpec};
 use muxd_lightning::secrets::Label;
 use muxd_replica::macaroon::RevocableKey;
@@ -157,6 +158,12 @@ impl Context {
         deadline: Instant,
     ) -> Result<CreatedInvoice, ApiError> {
         check_key(params)?;
+        if let InvoiceDescription::Plain(text) = &params.description
+            && let Err(character) = description::check(text)
+            && !Box::pin(self.is_retry(params)).await?
+        {
+            return Err(ApiError::Description(character));
+        }
         if params.origin == PreimageSource::Stateless {
             // Such an invoice needs no quorum.
             self.consensus
@@ -214,6 +221,13 @@ impl Context {
         }
         record_payment_hash(&created.hash);
         Ok(created)
+    }
+
+    /// Returns whether the idempotency key has an invoice, whose description an earlier version may have allowed.
+    async fn is_retry(&self, params: &InvoiceParams) -> Result<bool, ApiError> {
+        let Some(request) = request_id(&params.idempotency_key) else { return Ok(false) };
+        self.consensus.read_barrier().await?;
+        Ok(self.read_cluster(|state| state.has_answered(&self.scoped_request(request))))
     }
 
     /// Waits for a read barrier, so that this replica's state is up to date.

@@ -8,6 +8,7 @@ use mux_proto::mux::v1::address_service_server::AddressService;
 use mux_raft::machine::applications::{ApplicationCommand, LightningAddress};
 use mux_raft::machine::{Command, Rejection};
 use mux_raft::types::ApplicationId;
+use muxd_common::input::description;
 use muxd_replica::audit;
 use muxd_replica::config::{default_max_sat, default_min_sat};
 use muxd_replica::lnurl::Payees;
@@ -44,6 +45,11 @@ impl AddressService for AddressApi {
             success_message: request.success_message,
             success_url: request.success_url,
         };
+        // An existing address keeps a description that an earlier version allowed.
+        let current = context.read_cluster(|state| state.addresses().get(&address.name).cloned());
+        if current.is_none_or(|old| (old.owner, &old.description) != (address.owner, &address.description)) {
+            description::check(&address.description).map_err(ApiError::from)?;
+        }
         payees.check(&address).map_err(|error| ApiError::Invalid(format!("{error:#}")))?;
         let command = Command::Application(Box::new(ApplicationCommand::PutAddress(address.clone())));
         context.submit(command, fresh_request(), deadline).await?;

@@ -485,6 +485,11 @@ impl Context {
         }
     }
 
+    /// Returns the id under which the state machine knows a request of this caller.
+    pub(super) fn scoped_request(&self, request: RequestId) -> RequestId {
+        self.scope.application().map_or(request, |id| ownership::request_of(id, request))
+    }
+
     /// Commits a command once, retrying until the deadline.
     ///
     /// After an unknown outcome, the same command is proposed again. The state machine detects the duplicate by its
@@ -503,16 +508,12 @@ impl Context {
         deadline: Instant,
     ) -> Result<Committed, ApiError> {
         command.invoice_hash().inspect(record_payment_hash);
-        let request = match self.scope {
-            Scope::Cluster => request,
-            Scope::Application(id) => {
-                let request = request.map(|request| ownership::request_of(id, request));
-                if let Some(answered) = Box::pin(self.screen(id, &command, request, deadline)).await? {
-                    return accepted(answered);
-                }
-                request
-            }
-        };
+        let request = request.map(|request| self.scoped_request(request));
+        if let Scope::Application(id) = self.scope
+            && let Some(answered) = Box::pin(self.screen(id, &command, request, deadline)).await?
+        {
+            return accepted(answered);
+        }
         Box::pin(self.check_disk_space(&command, request, deadline)).await?;
         let command = match self.scope {
             Scope::Cluster => command,

@@ -14,6 +14,7 @@
 use mux_raft::consensus::ProposeError;
 use mux_raft::machine::{Rejection, Reply};
 use mux_raft::members::{MemberError, Refusal, RefusalKind};
+use muxd_common::input::description::DisallowedCharacter;
 use muxd_replica::sending::SendError;
 use tonic::{Code, Status};
 
@@ -23,6 +24,9 @@ pub enum ApiError {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
+    /// A new description is invalid.
+    #[error(transparent)]
+    Description(#[from] DisallowedCharacter),
     /// The requested object does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -63,7 +67,7 @@ impl ApiError {
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
-            Self::Invalid(_) => Code::InvalidArgument,
+            Self::Invalid(_) | Self::Description(_) => Code::InvalidArgument,
             Self::NotFound(_) => Code::NotFound,
             Self::Precondition(_) => Code::FailedPrecondition,
             Self::Exists(_) => Code::AlreadyExists,

@@ -2,14 +2,17 @@
 //!
 //! `lightning-invoice` is not enough for that. It requires a payment secret, skips LND's blinded paths, and verifies the
 //! signature over its own encoding of the fields, which drops leading zeros and then yields an unrelated key.
+//!
+//! Like LND, this accepts control characters in a description, so that a payee's memo cannot make an invoice unpayable.
 
 use bitcoin::bech32::Fe32;
-use bitcoin::secp256k1::{Message, PublicKey, Secp256k1};
+use bitcoin::secp256k1::{Message, PublicKey, Secp256k1, ecdsa::Signature};
 use bytes::{Buf as _, Bytes};
 use lightning_invoice::{Bolt11ParseError, RawBolt11Invoice, RawTaggedField, SignedRawBolt11Invoice};
 use mux_machine::types::PaymentHash;
 use mux_proto::lnrpc::{BlindedHop, BlindedPath, BlindedPaymentPath};
 use sha2::{Digest as _, Sha256};
+use std::mem::replace;
 use std::str::FromStr;
 
 /// The number of characters of the signature and the checksum.
@@ -74,9 +77,16 @@ impl FromStr for ForeignInvoice {
 
     fn from_str(text: &str) -> Result<Self, ForeignInvoiceError> {
         let invalid = |why: &str| ForeignInvoiceError::Invalid(why.into());
-        let signed: SignedRawBolt11Invoice = text.parse().map_err(ForeignInvoiceError::Syntax)?;
+        let signed: SignedRawBolt11Invoice = text.parse().map_err(|error| match error {
+            Bolt11ParseError::DescriptionDecodeError(_) => invalid("description is not valid UTF-8"),
+            error => ForeignInvoiceError::Syntax(error),
+        })?;
+        check_fields(&signed).map_err(ForeignInvoiceError::Invalid)?;
         let text = text.to_lowercase();
         let payee = signer(&text, &signed).ok_or_else(|| invalid("invalid invoice signature"))?;
+        if signed.payee_pub_key().is_some() && low_s(&signed) != signed.signature().0.to_standard() {
+            return Err(invalid("invoice signature is not in low-S form"));
+        }
         let (raw, ..) = signed.into_parts();
         let hash = raw.payment_hash().ok_or_else(|| invalid("no payment hash found"))?;
         let hash = PaymentHash(*hash.0.as_ref());
@@ -107,6 +117,41 @@ impl FromStr for ForeignInvoice {
     }
 }
 
+/// Refuses a second payment hash or secret, and a field of fixed length that has another length.
+fn check_fields(invoice: &RawBolt11Invoice) -> Result<(), String> {
+    let (mut has_hash, mut has_secret) = (false, false);
+    for field in &invoice.data.tagged_fields {
+        // `lightning-invoice` treats a field of the wrong length as unknown.
+        let (tag, groups) = match field {
+            RawTaggedField::KnownSemantics(field) => (field.tag().to_char(), None),
+            RawTaggedField::UnknownSemantics(field) => (field[0].to_char(), Some(field.len() - 3)),
+        };
+        let expected = match tag {
+            'p' if replace(&mut has_hash, true) => {
+                return Err("invoice contains multiple payment hashes".into());
+            }
+            's' if replace(&mut has_secret, true) => {
+                return Err("invoice contains multiple payment addresses".into());
+            }
+            'p' | 's' | 'h' => 52,
+            'n' => 53,
+            _ => continue,
+        };
+        if let Some(groups) = groups {
+            return Err(format!(
+                "invalid data length for fixed length field: got {groups} groups, expected {expected}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn low_s(signed: &SignedRawBolt11Invoice) -> Signature {
+    let mut signature = signed.signature().0.to_standard();
+    signature.normalize_s();
+    signature
+}
+
 /// Returns the key that signed the text, if it matches the payee field.
 fn signer(text: &str, signed: &SignedRawBolt11Invoice) -> Option<PublicKey> {
     let (prefix, data) = text.rsplit_once('1')?;
@@ -117,7 +162,7 @@ fn signer(text: &str, signed: &SignedRawBolt11Invoice) -> Option<PublicKey> {
     );
     let (secp, signature) = (Secp256k1::verification_only(), signed.signature().0);
     match signed.payee_pub_key() {
-        Some(named) => secp.verify_ecdsa(&message, &signature.to_standard(), &named.0).ok().map(|()| named.0),
+        Some(named) => secp.verify_ecdsa(&message, &low_s(signed), &named.0).ok().map(|()| named.0),
         None => secp.recover_ecdsa(&message, &signature).ok(),
     }
 }
@@ -183,6 +228,7 @@ mod tests {
     use crate::input::seeded;
     use bitcoin::bech32::ByteIterExt as _;
     use bitcoin::secp256k1::SecretKey;
+    use bitcoin::secp256k1::ecdsa::{RecoverableSignature, RecoveryId};
     use lightning_invoice::{Currency, PositiveTimestamp, RawDataPart, RawHrp};
     use proptest::prelude::*;
 
@@ -233,6 +279,38 @@ mod tests {
         let other = SecretKey::from_slice(&[8; 32]).unwrap().public_key(&Secp256k1::new()).serialize();
         let error = signed(&[(19, &other)]).parse::<ForeignInvoice>().unwrap_err();
         assert_eq!(error.to_string(), "invalid invoice signature");
+    }
+
+    #[test]
+    fn a_second_hash_or_secret_or_a_fixed_field_of_another_length_is_refused() {
+        let error =
+            |fields: &[(u8, &[u8])]| signed(fields).parse::<ForeignInvoice>().unwrap_err().to_string();
+        for hash in [&[5; 32][..], &[6; 32], &[6; 31]] {
+            assert_eq!(error(&[(1, hash)]), "invoice contains multiple payment hashes");
+        }
+        assert_eq!(error(&[(16, &[1; 32]), (16, &[2; 32])]), "invoice contains multiple payment addresses");
+        for (tag, expected) in [(16, 52), (23, 52), (19, 53)] {
+            let text =
+                format!("invalid data length for fixed length field: got 50 groups, expected {expected}");
+            assert_eq!(error(&[(tag, &[1; 31])]), text);
+        }
+        assert_eq!(error(&[(13, &[0xff])]), "description is not valid UTF-8");
+    }
+
+    #[test]
+    fn a_high_s_signature_is_refused_only_with_a_payee_field() {
+        let with_high_s = |text: String| {
+            let (raw, _, signature) = text.parse::<SignedRawBolt11Invoice>().unwrap().into_parts();
+            let (id, mut bytes) = signature.0.serialize_compact();
+            let negated = SecretKey::from_slice(&bytes[32..]).unwrap().negate();
+            bytes[32..].copy_from_slice(&negated.secret_bytes());
+            let id = RecoveryId::from_i32(id.to_i32() ^ 1).unwrap();
+            let signed = raw.sign(|_| RecoverableSignature::from_compact(&bytes, id)).unwrap();
+            signed.to_string().parse::<ForeignInvoice>().map(|invoice| invoice.payee)
+        };
+        assert_eq!(with_high_s(signed(&[])), Ok(key().1));
+        let error = with_high_s(signed(&[(19, &key().1.serialize())])).unwrap_err();
+        assert_eq!(error.to_string(), "invoice signature is not in low-S form");
     }
 
     #[test]

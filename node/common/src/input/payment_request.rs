@@ -4,8 +4,7 @@ use super::foreign_invoice::{ForeignInvoice, ForeignInvoiceError};
 use super::shown::is_invisible;
 use bitcoin::Address;
 use bitcoin::address::NetworkUnchecked;
-use lightning_invoice::{Bolt11Invoice, Bolt11ParseError, ParseOrSemanticError};
-use std::str::FromStr;
+use lightning_invoice::Bolt11ParseError;
 
 /// The hint for text that does not look like a payment request for any network.
 const BEGINNING: &str = "a payment request begins with lnbc (on test networks with lntb, lntbs or lnbcrt)";
@@ -45,39 +44,17 @@ pub enum PaymentRequestError {
     Nothing,
 }
 
-/// The former name of [`PaymentRequestError`].
-#[deprecated(since = "0.7.0", note = "renamed to `PaymentRequestError`")]
-pub type NotPayable = PaymentRequestError;
-
 /// Parses any node's payment request. Accepts upper case, line breaks, a `lightning:` prefix and a `bitcoin:` URI.
 ///
 /// # Errors
 /// Returns [`PaymentRequestError`], which names the actual format if it is recognized.
-pub fn parse_payment_request(text: &str) -> Result<Bolt11Invoice, PaymentRequestError> {
-    parse_with(text, |wrong| match wrong {
-        ParseOrSemanticError::SemanticError(wrong) => ForeignInvoiceError::Invalid(wrong.to_string()),
-        ParseOrSemanticError::ParseError(wrong) => ForeignInvoiceError::Syntax(wrong),
-    })
-}
-
-/// Parses like [`parse_payment_request`], but by LND's rules, which also allow blinded paths.
-///
-/// # Errors
-/// As for [`parse_payment_request`].
 pub fn parse_foreign_invoice(text: &str) -> Result<ForeignInvoice, PaymentRequestError> {
-    parse_with(text, std::convert::identity)
-}
-
-fn parse_with<T: FromStr>(
-    text: &str,
-    classify: impl FnOnce(T::Err) -> ForeignInvoiceError,
-) -> Result<T, PaymentRequestError> {
     let (pasted, text) = (text, bare(text));
     // Normalizing the case is safe, because the checksum detects any other change.
     let lower = text.to_lowercase();
     let wrong = match lower.parse() {
         Ok(invoice) => return Ok(invoice),
-        Err(wrong) => classify(wrong),
+        Err(wrong) => wrong,
     };
     if let Some(error) = bolt12_error(pasted) {
         return Err(error);
@@ -177,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_payment_request_is_parsed_despite_uri_prefixes_case_quotes_and_line_breaks() {
-        let expected = DONATION.parse::<Bolt11Invoice>().unwrap();
+        let expected = DONATION.parse::<ForeignInvoice>().unwrap();
         let (first, last) = DONATION.split_at(70);
         for text in [
             DONATION.to_owned(),
@@ -188,8 +165,7 @@ mod tests {
             DONATION.replacen('l', "L", 1),
             format!("bitcoin:1RustyRX2oai4EYYDpQGWvEL62BBGqN9T?amount=0.01&lightning={DONATION}&label=x"),
         ] {
-            assert_eq!(parse_payment_request(&text).as_ref(), Ok(&expected), "{text}");
-            assert_eq!(parse_foreign_invoice(&text).unwrap().payee, expected.get_payee_pub_key(), "{text}");
+            assert_eq!(parse_foreign_invoice(&text).as_ref(), Ok(&expected), "{text}");
         }
     }
 
@@ -220,7 +196,7 @@ mod tests {
             (&DONATION.replacen("pvj", "pvk", 1), "wrong or missing"),
             ("abandon abandon ability", "this is not a payment request: a payment request begins with lnbc"),
         ] {
-            let error = parse_payment_request(text).unwrap_err().to_string();
+            let error = parse_foreign_invoice(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
             assert!(text.is_empty() || !error.contains(text), "it may be a secret: {error}");
         }
@@ -231,11 +207,11 @@ mod tests {
 
         #[test]
         fn parsing_arbitrary_text_never_panics(text in any::<String>(), at in 0..DONATION.len(), with in any::<char>()) {
-            let _ = parse_payment_request(&text);
+            let _ = parse_foreign_invoice(&text);
             let mut damaged: String = DONATION.to_owned();
             damaged.replace_range(at..=at, &with.to_string());
-            let _ = parse_payment_request(&damaged);
-            let _ = parse_payment_request(&format!("lightning:{text}"));
+            let _ = parse_foreign_invoice(&damaged);
+            let _ = parse_foreign_invoice(&format!("lightning:{text}"));
         }
     }
 }

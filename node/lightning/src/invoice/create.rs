@@ -59,7 +59,7 @@ pub enum InvoiceHash {
 /// The description of an invoice, as text or as a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvoiceDescription {
-    /// Text of at most [`DESCRIPTION_BYTES_MAX`] bytes. May be empty.
+    /// Text of at most [`DESCRIPTION_BYTES_MAX`] bytes. May be empty. Disallowed characters become spaces.
     Plain(String),
     /// SHA-256 of a description that the payer obtains separately.
     Hash([u8; 32]),
@@ -128,9 +128,11 @@ pub enum InvoiceError {
     /// The description is longer than [`DESCRIPTION_BYTES_MAX`].
     #[error("the description has {0} bytes, but the maximum is 639: use a description hash")]
     DescriptionTooLong(usize),
-    /// The description contains NUL, which many programs treat as the end of a string.
-    #[error("the description has a NUL character at byte {0}: remove it")]
-    NulInDescription(usize),
+    /// No layout of the fields has only one reading.
+    #[error(
+        "LND would refuse this invoice because of an ambiguous signature boundary: change its description"
+    )]
+    Ambiguous,
     /// The expiry is zero or longer than a year.
     #[error("the expiry is {0} s: it must be from 1 s to a year (31536000 s)")]
     Expiry(u64),
@@ -243,13 +245,10 @@ fn check(spec: &InvoiceSpec) -> Result<(), InvoiceError> {
     if spec.amount_msat.0 > SUPPLY_MSAT {
         return Err(InvoiceError::AmountTooLarge(spec.amount_msat.0));
     }
-    if let InvoiceDescription::Plain(text) = &spec.description {
-        if text.len() > DESCRIPTION_BYTES_MAX {
-            return Err(InvoiceError::DescriptionTooLong(text.len()));
-        }
-        if let Some(at) = text.find('\0') {
-            return Err(InvoiceError::NulInDescription(at));
-        }
+    if let InvoiceDescription::Plain(text) = &spec.description
+        && text.len() > DESCRIPTION_BYTES_MAX
+    {
+        return Err(InvoiceError::DescriptionTooLong(text.len()));
     }
     if !(1..=EXPIRY_S_MAX).contains(&spec.expiry_s) {
         return Err(InvoiceError::Expiry(spec.expiry_s));
@@ -309,8 +308,7 @@ fn sign(
         let hops = entry_hops.get(&hint.node).into_iter().chain([hint]).map(hop);
         builder = builder.private_route(RouteHint(hops.collect::<Result<_, _>>()?));
     }
-    let signed = builder.build_raw().map(|raw| encode::signed(&raw, keys.node_secret()));
-    signed.map_err(|error| match error {
+    let raw = builder.build_raw().map_err(|error| match error {
         CreationError::InvalidAmount => InvoiceError::AmountTooLarge(spec.amount_msat.0),
         CreationError::DescriptionTooLong => InvoiceError::DescriptionTooLong(0),
         // Route lengths and CLTV deltas are already validated, so only the timestamp can be wrong.
@@ -318,7 +316,8 @@ fn sign(
         | CreationError::RouteTooLong
         | CreationError::MissingRouteHints
         | CreationError::MinFinalCltvExpiryDeltaTooShort => InvoiceError::Timestamp(now_s),
-    })
+    })?;
+    encode::signed(raw, keys.node_secret()).ok_or(InvoiceError::Ambiguous)
 }
 
 /// Parses a hint's key, and remembers it. Parsing takes a square root, and every invoice names the same few nodes.

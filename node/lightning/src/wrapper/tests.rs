@@ -3,6 +3,7 @@ use crate::blinding::BlindedHop;
 use mux_machine::types::{Msat, PaymentHash};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use secp256k1::SECP256K1;
 
 fn key(byte: u8) -> PublicKey {
     SecretKey::from_slice(&[byte; 32]).unwrap().public_key(SECP256K1)

@@ -60,7 +60,7 @@ async fn malformed_or_oversized_requests_fail_with_invalid_argument() {
     assert_eq!(too_long.code(), Code::InvalidArgument);
     let nul = client.add_invoice(about("a\0b")).await.unwrap_err();
     assert_eq!(nul.code(), Code::InvalidArgument);
-    assert!(nul.message().contains("NUL character at byte 1"), "{nul}");
+    assert!(nul.message().contains("character U+0000"), "{nul}");
     let short = GetInvoiceRequest { hash: vec![0; 31].into(), ..Default::default() };
     let short = client.get_invoice(short).await.unwrap_err();
     assert!(short.message().contains("expected 32 bytes, got 31"), "{short}");

@@ -10,7 +10,7 @@ use mux_proto::mux::v1::{
     AddAddressRequest, AddWebhookRequest, ExportLedgerRequest, Invoice, ListAddressesRequest,
     ListInvoicesRequest, RedeliverEventRequest, RemoveAddressRequest, SubscribeEventsRequest,
 };
-use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, Privilege};
+use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, LightningAddress, Privilege};
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::{Command, Reply};
 use mux_raft::types::ApplicationId;
@@ -172,6 +172,25 @@ async fn the_verify_url_reveals_the_preimage_only_once_the_invoice_is_settled() 
     }
 }
 
+#[tokio::test]
+async fn an_existing_description_and_a_payers_comment_may_have_control_characters() {
+    let server = start().await;
+    let request = AddAddressRequest { description: "a\nb".into(), ..new_address("tips", "") };
+    let existing = LightningAddress {
+        name: request.name.clone(),
+        owner: None,
+        description: request.description.clone(),
+        min_sat: 1,
+        max_sat: 100,
+        comment_max: 20,
+        success_message: String::new(),
+        success_url: String::new(),
+    };
+    server.run(Command::Application(Box::new(ApplicationCommand::PutAddress(existing))));
+    ask(&server, "tips", "x%0Ay%E2%80%8Dz").await;
+    AddressServiceClient::new(server.link().await).add_address(request).await.unwrap();
+}
+
 fn new_address(name: &str, application: &str) -> AddAddressRequest {
     AddAddressRequest {
         name: name.into(),
@@ -227,6 +246,12 @@ async fn an_address_that_cannot_be_served_is_refused_with_the_reason() {
         (&server, new_address("tips+a", ""), Code::InvalidArgument, "not a valid name"),
         (&server, new_address("tips", "nobody"), Code::NotFound, "nobody"),
         (&server, AddAddressRequest { max_sat: Some(0), ..tips() }, Code::InvalidArgument, "range"),
+        (
+            &server,
+            AddAddressRequest { description: "a\nb".into(), ..tips() },
+            Code::InvalidArgument,
+            "U+000A",
+        ),
     ] {
         let error = AddressServiceClient::new(server.link().await).add_address(request).await.unwrap_err();
         assert!(error.code() == code && error.message().contains(why), "{why}: {error}");

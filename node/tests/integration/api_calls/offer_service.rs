@@ -80,7 +80,8 @@ fn unstored(keys: &ClusterKeys) -> String {
         nonce: [1; 12],
         owner: None,
         amount_msat: Msat(1_000),
-        description: String::new(),
+        // Version 0.10.0 allowed this.
+        description: "Order 7\nTea".into(),
         expires_at_ms: None,
         quantity_max: None,
         front_nodes: vec![front_node(1)],
@@ -117,6 +118,7 @@ async fn create_offer_is_idempotent_and_uses_only_front_nodes_with_a_proxy() {
     for (request, code, text) in [
         (CreateOfferRequest { amount_msat: 1, ..keyed }, Code::AlreadyExists, "different parameters"),
         (through(&["n3"]), Code::FailedPrecondition, warning.as_str()),
+        (CreateOfferRequest { description: "a\tb".into(), ..through(&[]) }, Code::InvalidArgument, "U+0009"),
         (through(&["n4"]), Code::NotFound, "unknown front node"),
         (through(&["n1"; 5]), Code::InvalidArgument, "at most 4"),
         (

@@ -4,6 +4,7 @@
 
 use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
+use lightning_invoice::{Description, SignedRawBolt11Invoice, TaggedField};
 use mux_proto::invoicesrpc::invoices_client::InvoicesClient;
 use mux_proto::lnmux::service_client::ServiceClient;
 use mux_proto::lnrpc::lightning_client::LightningClient;
@@ -13,7 +14,7 @@ use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, GetInvoiceReques
 use mux_raft::clock::Clock;
 use mux_raft::consensus::Consensus;
 use mux_raft::local::LocalConsensus;
-use mux_raft::machine::command::{ChainTip, Command, FinalOutcome, HtlcFinal, ProposedHtlc};
+use mux_raft::machine::command::{ChainTip, Command, FinalOutcome, HtlcFinal, NewInvoice, ProposedHtlc};
 use mux_raft::machine::model::{FrontNodePolicy, Settings};
 use mux_raft::machine::{Reply, RequestId, State};
 use mux_raft::types::{BlockHeight, Msat, NodePubkey, PaymentHash};
@@ -31,6 +32,8 @@ use muxd::webhook::{self, AllowedNetworks, Sender, SystemNetwork};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
+use secp256k1::SECP256K1;
+use sha2::{Digest as _, Sha256};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -286,6 +289,39 @@ impl Server {
     pub(crate) async fn add(&self, amount_msat: u64) -> AddInvoiceResponse {
         let request = AddInvoiceRequest { amount_msat, ..Default::default() };
         self.invoices().await.add_invoice(request).await.unwrap().into_inner()
+    }
+
+    /// Stores an invoice for 1,000 msat as version 0.10.0 did, with an idempotency key and any description, which comes first.
+    pub(crate) fn add_as_0_10_0(&self, description: &str, key: &str) -> invoice::IssuedInvoice {
+        let (node, policy) = self
+            .consensus
+            .state()
+            .read(|state| state.front_nodes().map(|front| (front.node, front.policy)).next().unwrap());
+        let spec = invoice::InvoiceSpec {
+            hash: invoice::InvoiceHash::Stored,
+            amount_msat: Msat(1_000),
+            description: invoice::InvoiceDescription::Plain(String::new()),
+            label: None,
+            expiry_s: 3_600,
+            min_final_cltv: 80,
+            fallback: None,
+            hints: vec![invoice::Hint { node, policy }],
+        };
+        let mut issued =
+            invoice::create(&self.keys, Network::Regtest, &spec, NOW_MS / 1_000, &mut rand::rng()).unwrap();
+        let (mut raw, ..) = issued.payment_request.parse::<SignedRawBolt11Invoice>().unwrap().into_parts();
+        raw.data.tagged_fields[1] =
+            TaggedField::Description(Description::new(description.into()).unwrap()).into();
+        raw.data.tagged_fields.swap(0, 1);
+        let sign =
+            |digest: &_| Ok::<_, ()>(SECP256K1.sign_ecdsa_recoverable(digest, self.keys.node_secret()));
+        issued.payment_request = raw.sign(sign).unwrap().to_string();
+        let invoice::IssuedInvoice { payment_request, hash, secret, terms } = issued.clone();
+        let description = description.into();
+        let new = NewInvoice { hash, secret, terms, payment_request, description, description_hash: None };
+        let request = Sha256::digest(format!("idempotency key v1{key}"))[..16].try_into().unwrap();
+        self.consensus.commit(Command::AddInvoice(Box::new(new)), Some(RequestId(request)));
+        issued
     }
 
     /// Adds an invoice for 1,000 msat and pays it with HTLC 1 of front node 1.

@@ -91,7 +91,7 @@ async fn the_check_fails_until_an_outgoing_payment_has_ended_and_its_events_are_
 #[tokio::test]
 async fn the_export_has_the_preimages_and_succeeds_only_without_front_nodes_and_unfinished_work() {
     let server = start().await;
-    receive(&server, 1, "tea\n\"for two\"").await;
+    receive(&server, 1, "tea \"for two\"").await;
     send(&server, 1, false);
     disable(&server, &[1, 2]);
     let file = server.files.dir.join("records.jsonl");
@@ -112,7 +112,7 @@ async fn the_export_has_the_preimages_and_succeeds_only_without_front_nodes_and_
     assert_eq!(text(&succeeded(muxcli(&server, &["decommission", "export"]).await).stdout), written);
     let records: Vec<Value> = written.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(records.len(), 2);
-    assert_eq!(records[0]["description"], "tea\n\"for two\"");
+    assert_eq!(records[0]["description"], "tea \"for two\"");
     for (record, (kind, state)) in records.iter().zip([("invoice", "settled"), ("payment", "succeeded")]) {
         let bytes = |field: &str| hex::decode(record[field].as_str().unwrap()).unwrap();
         assert!(record["kind"] == kind && record["state"] == state, "{record}");

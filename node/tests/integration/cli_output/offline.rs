@@ -37,9 +37,8 @@ async fn a_payment_request_is_decoded_without_a_cluster() {
 #[tokio::test]
 async fn decode_escapes_control_characters_in_the_description() {
     let server = Server::start().await;
-    let made = muxcli(&server, &["invoice", "add", "-d", "tea\nPayee  me\x1b[2J", "--json"]).await;
-    let made: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
-    let shown = text(&run(bare(&["decode", made["payment_request"].as_str().unwrap()])).await.stdout);
+    let made = server.add_as_0_10_0("tea\nPayee  me\x1b[2J", "");
+    let shown = text(&run(bare(&["decode", &made.payment_request])).await.stdout);
     assert!(shown.contains(r"tea\nPayee  me\x1b[2J") && !shown.contains('\x1b'), "{shown}");
 }
 

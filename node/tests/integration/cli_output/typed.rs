@@ -100,9 +100,8 @@ async fn a_repeated_key_shows_the_same_invoice_and_that_it_was_canceled() {
 async fn invoice_show_and_list_escape_control_characters_in_the_description() {
     let server = Server::start().await;
     let forged = "tea\nState        settled\x1b[2J \u{202e}tas";
-    let made = muxcli(&server, &["invoice", "add", "5sat", "-d", forged, "--json"]).await;
-    let made: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
-    let hash = made["hash"].as_str().unwrap();
+    assert_stderr(&muxcli(&server, &["invoice", "add", "5sat", "-d", forged]).await, "character U+000A");
+    let hash = &*server.add_as_0_10_0(forged, "").hash.to_string();
     for arguments in [vec!["invoice", "show", hash], vec!["invoice", "list"]] {
         let shown = text(&muxcli(&server, &arguments).await.stdout);
         assert!(shown.contains(r"tea\nState        settled\x1b[2J \u{202e}tas"), "{shown}");

@@ -42,7 +42,14 @@ const FEATURES: &[(u32, &str)] = &[
     (49, "payment-metadata"),
     (51, "zero-conf"),
     (55, "keysend"),
+    (61, "rbf-coop-close"),
+    (81, "simple-taproot-chans"),
+    (161, "rbf-coop-close-x"),
+    (181, "simple-taproot-chans-x"),
+    (261, "accountable-x"),
     (263, "bolt-11-blinded-paths"),
+    (2023, "script-enforced-lease"),
+    (2027, "taproot-overlay-chans"),
 ];
 
 /// Parses an invoice from any node of this network.

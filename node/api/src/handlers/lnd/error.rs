@@ -56,6 +56,7 @@ impl From<ApiError> for LndError {
                 InvoiceState::Canceled | InvoiceState::Expired => Self::Canceled,
                 InvoiceState::Settling | InvoiceState::Settled | InvoiceState::Partial => Self::Settled,
             },
+            ApiError::Description(character) => Self::Refused(character.lnd_text()),
             other => Self::Api(other),
         }
     }

@@ -11,7 +11,7 @@ use mux_raft::machine::model::FrontNode;
 use mux_raft::machine::offers::{OfferCommand, OfferRecord, PATHS_MAX};
 use mux_raft::machine::{State, level};
 use mux_raft::types::{ApplicationId, Msat, NodePubkey};
-use muxd_common::input::identifier::parse_identifier;
+use muxd_common::input::{description, identifier::parse_identifier};
 use muxd_offers::offer::{self, OfferSpec};
 use muxd_replica::link::Visibility;
 use tokio::time::Instant;
@@ -118,6 +118,7 @@ fn record(
     nonce: [u8; 12],
     front_nodes: Vec<NodePubkey>,
 ) -> Result<OfferRecord, ApiError> {
+    description::check(&request.description)?;
     let now_s = context.read_cluster(State::date_ms).div_ceil(1_000);
     let spec = OfferSpec {
         nonce,

@@ -66,6 +66,9 @@ impl Terms {
                 time::OffsetDateTime::from_unix_timestamp(valid_until_s).map(|until| until.to_string());
             return refuse(&format!("invoice expired. Valid until {}", until.unwrap_or_default()));
         }
+        if invoice.payment_secret().is_none() && invoice.blinded_paths.is_empty() {
+            return refuse("payment request must contain either a payment address or blinded paths");
+        }
         let amount_msat = match (Msat(invoice.amount_msat.unwrap_or(0)), given) {
             (Msat::ZERO, Msat::ZERO) => {
                 return refuse("amount must be specified when paying a zero amount invoice");
