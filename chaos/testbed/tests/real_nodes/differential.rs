@@ -3,7 +3,9 @@
 
 mod comparison;
 mod exceptions;
+mod outcomes;
 mod pair;
+mod requests;
 mod steps;
 
 use super::{Backend, Network};
@@ -18,16 +20,16 @@ const STEPS: usize = 400;
 scenario!([lnd_0_22_bbolt]: a_replica_returns_the_same_responses_as_lnd_for_generated_invoice_calls);
 async fn a_replica_returns_the_same_responses_as_lnd_for_generated_invoice_calls(backend: Backend) {
     let seed = std::env::var(SEED).map_or(1, |seed| seed.parse().unwrap());
-    let network = Network::start(backend.without_delay(), &["payer"], &["alice"], false).await;
-    let (mut pair, mut rng) = (Pair::new(&network).await, StdRng::seed_from_u64(seed));
+    let mut network = Network::start(backend.without_delay(), &["payer"], &["alice"], false).await;
+    let (mut pair, mut rng) = (Pair::new(&mut network).await, StdRng::seed_from_u64(seed));
 
-    network.step(&format!("{STEPS} generated steps, with {SEED}={seed}"));
+    pair.network.step(&format!("{STEPS} generated steps, with {SEED}={seed}"));
     for _ in 0..STEPS {
         Box::pin(steps::generated(&mut pair, &mut rng)).await;
     }
-    network.step("the subscriptions have delivered the same invoices");
+    pair.network.step("the subscriptions have delivered the same invoices");
     pair.compare_subscriptions().await;
-    network.step("the requests that only one side accepts");
+    pair.network.step("the requests that only one side accepts");
     steps::diverging(&mut pair).await;
 
     pair.comparison.finish();

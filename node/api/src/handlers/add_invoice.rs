@@ -55,6 +55,8 @@ pub(super) struct InvoiceParams {
     pub(super) label: Option<Label>,
     /// Seconds until the invoice expires. 0 selects the default.
     pub(super) expiry_secs: u64,
+    /// The API's default expiry, which `invoices.expiry_secs` overrides.
+    pub(super) default_expiry_secs: u64,
     /// The minimum final CLTV delta, in blocks. 0 selects the default.
     pub(super) min_final_cltv: u32,
     pub(super) fallback: Option<FallbackAddress>,
@@ -73,6 +75,7 @@ impl Default for InvoiceParams {
             memo: String::new(),
             label: None,
             expiry_secs: 0,
+            default_expiry_secs: invoice::DEFAULT_EXPIRY_S,
             min_final_cltv: 0,
             fallback: None,
             idempotency_key: String::new(),
@@ -272,7 +275,10 @@ impl Context {
             amount_msat,
             description: params.description.clone(),
             label: params.label,
-            expiry_s: if params.expiry_secs == 0 { defaults.expiry_secs } else { params.expiry_secs },
+            expiry_s: match params.expiry_secs {
+                0 => defaults.expiry_secs.unwrap_or(params.default_expiry_secs),
+                seconds => seconds,
+            },
             min_final_cltv,
             fallback: params.fallback.clone(),
             hints,
@@ -335,7 +341,8 @@ impl Context {
         let is_earlier = stored.payment_request != issued.payment_request;
         // Check `settles_alike` even if the payment requests are equal: a hold invoice and an invoice with the matching
         // preimage get the same payment request if they are created in the same second.
-        if !settles_alike(params, &stored) || (is_earlier && !is_same(params, &issued, &terms, &stored)) {
+        let settles_alike = has_given_preimage(&stored) == matches!(params.origin, PreimageSource::Given(_));
+        if !settles_alike || (is_earlier && !is_same(params, &issued, &terms, &stored)) {
             return Err(ApiError::Exists(
                 "the idempotency key was already used for an invoice with different parameters".into(),
             ));
@@ -397,13 +404,11 @@ fn stored_description(params: &InvoiceParams) -> (&str, Option<[u8; 32]>) {
     }
 }
 
-/// Returns whether the stored invoice and the request agree on whether the client supplied the preimage when it created
-/// the invoice.
-fn settles_alike(params: &InvoiceParams, stored: &Invoice) -> bool {
+/// Returns whether the client supplied the preimage when it created the invoice.
+pub(super) fn has_given_preimage(invoice: &Invoice) -> bool {
     // A preimage supplied at creation is stored encrypted, so it does not hash to the payment hash. A preimage supplied
     // later through `SettleInvoice` is stored unencrypted.
-    let was_given = stored.preimage.as_ref().is_some_and(|kept| kept.payment_hash() != stored.hash);
-    was_given == matches!(params.origin, PreimageSource::Given(_))
+    invoice.preimage.as_ref().is_some_and(|kept| kept.payment_hash() != invoice.hash)
 }
 
 /// Returns whether the invoice stored for an idempotency key matches the current request, from which `issued` was
@@ -418,7 +423,11 @@ fn is_same(params: &InvoiceParams, issued: &CreatedInvoice, wanted: &InvoiceTerm
     is_hash_right
         && (stored.description.as_str(), stored.description_hash) == (description, description_hash)
         && terms(&stored.terms) == terms(wanted)
-        && invoice::have_same_conditions(&stored.payment_request, &issued.payment_request)
+        && invoice::have_same_conditions(
+            &stored.payment_request,
+            &issued.payment_request,
+            params.expiry_secs == 0,
+        )
 }
 
 fn check_key(params: &InvoiceParams) -> Result<(), ApiError> {

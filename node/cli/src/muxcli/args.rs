@@ -476,8 +476,8 @@ pub struct SettingsArgs {
     /// Retention period for finished invoices: a number of days, a duration such as "12 weeks", or "forever".
     #[arg(long, value_name = "DAYS|forever", value_parser = parse_keep)]
     pub keep_finished: Option<InvoiceRetention>,
-    /// When the LND-compatible API reports an invoice as SETTLED: as soon as the cluster decides to settle, as LND does
-    /// (true), or only when the HTLCs are final (false).
+    /// When the LND-compatible API reports an invoice as SETTLED: as soon as the cluster decides to settle (true), or
+    /// only when the HTLCs are final, as LND 0.22 does (false).
     #[arg(long, value_name = "BOOL", value_parser = switch)]
     pub lnd_settled_at_decision: Option<bool>,
     /// Whether the cluster pays its own invoices at once, without a route or a fee.

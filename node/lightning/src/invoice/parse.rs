@@ -1,4 +1,4 @@
-use super::currency;
+use super::{DEFAULT_EXPIRY_S, currency};
 use crate::keys::{ClusterKeys, Network};
 use bitcoin::hashes::Hash as _;
 use lightning_invoice::{
@@ -49,15 +49,16 @@ pub enum ParseError {
     SecretNotOurs,
 }
 
-/// Returns whether two invoices of this cluster have the same expiry and fallback addresses.
+/// Returns whether a retry has the expiry and fallback addresses of the first invoice. A default expiry also matches
+/// [`DEFAULT_EXPIRY_S`], which LND's API used before feature level 15.
 #[must_use]
-pub fn have_same_conditions(one: &str, other: &str) -> bool {
-    let conditions = |text: &str| {
-        let invoice: SignedRawBolt11Invoice = text.parse().ok()?;
-        let expiry = invoice.expiry_time().cloned();
-        Some((expiry, invoice.fallbacks().into_iter().cloned().collect::<Vec<_>>()))
+pub fn have_same_conditions(first: &str, retry: &str, is_default_expiry: bool) -> bool {
+    let [Ok(first), Ok(retry)] = [first, retry].map(str::parse::<SignedRawBolt11Invoice>) else {
+        return false;
     };
-    conditions(one) == conditions(other)
+    let had_default = first.expiry_time().is_some_and(|expiry| expiry.as_seconds() == DEFAULT_EXPIRY_S);
+    first.fallbacks() == retry.fallbacks()
+        && (first.expiry_time() == retry.expiry_time() || (is_default_expiry && had_default))
 }
 
 fn read(text: &str) -> Result<Bolt11Invoice, ParseOrSemanticError> {

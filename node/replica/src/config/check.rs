@@ -300,9 +300,10 @@ impl Config {
 
     fn check_invoices(&self, problems: &mut Vec<Problem>) {
         let invoices = &self.invoices;
-        if invoices.expiry_secs == 0 || invoices.expiry_secs > EXPIRY_S_MAX {
+        if let Some(expiry_s) = invoices.expiry_secs.filter(|expiry_s| !(1..=EXPIRY_S_MAX).contains(expiry_s))
+        {
             let remedy = format!("use 1 to {EXPIRY_S_MAX} seconds");
-            let wrong = format!("{} is out of range", invoices.expiry_secs);
+            let wrong = format!("{expiry_s} is out of range");
             problems.push(Problem::new("invoices.expiry_secs", wrong, remedy));
         }
         if invoices.hints == 0 || invoices.hints > HINTS_MAX {

@@ -7,7 +7,7 @@ use muxd_common::input::address::listener_of;
 use muxd_common::input::duration::{milliseconds_of, seconds_of};
 use muxd_common::input::identifier::identifier_of;
 use muxd_common::logs::Log;
-use muxd_lightning::invoice::{DEFAULT_EXPIRY_S, DEFAULT_MIN_FINAL_CLTV};
+use muxd_lightning::invoice::DEFAULT_MIN_FINAL_CLTV;
 use muxd_lightning::keys;
 use serde::de::IntoDeserializer as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -304,18 +304,22 @@ pub struct Lnmux {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Invoices {
-    /// Default invoice expiry, in seconds.
-    #[serde(deserialize_with = "seconds_of")]
-    pub expiry_secs: u64,
+    /// Default invoice expiry, in seconds. Without it, each API has its own default.
+    #[serde(deserialize_with = "optional_seconds")]
+    pub expiry_secs: Option<u64>,
     /// BOLT 11 `min_final_cltv_expiry_delta`, in blocks.
     pub min_final_cltv: u16,
     /// Number of route hints per invoice.
     pub hints: usize,
 }
 
+fn optional_seconds<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    seconds_of(deserializer).map(Some)
+}
+
 impl Default for Invoices {
     fn default() -> Self {
-        Self { expiry_secs: DEFAULT_EXPIRY_S, min_final_cltv: DEFAULT_MIN_FINAL_CLTV, hints: 3 }
+        Self { expiry_secs: None, min_final_cltv: DEFAULT_MIN_FINAL_CLTV, hints: 3 }
     }
 }
 

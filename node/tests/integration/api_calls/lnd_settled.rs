@@ -4,7 +4,7 @@ use super::lnd::{PREIMAGE, add, hold, look_up, settle};
 use super::server::{NOW_MS, Server, ServerOptions, soon};
 use bytes::Bytes;
 use mux_proto::invoicesrpc::{SettleInvoiceMsg, SubscribeSingleInvoiceRequest};
-use mux_proto::lnrpc::invoice::InvoiceState::{Accepted, Settled};
+use mux_proto::lnrpc::invoice::InvoiceState::{Accepted, Canceled, Open, Settled};
 use mux_proto::lnrpc::{Invoice, InvoiceHtlcState, InvoiceSubscription, ListInvoiceRequest};
 use mux_proto::mux::v1 as mux;
 use mux_raft::machine::command::FinalOutcome;
@@ -81,6 +81,48 @@ async fn a_lost_part_of_an_accepted_hold_invoice_does_not_count_as_paid() {
     let invoice = look_up(&server, &hash).await.unwrap();
     assert_eq!((invoice.state(), invoice.amt_paid_msat), (Accepted, 3_000));
     assert_eq!(server.get(&hash).await.amount_paid_msat, 3_000);
+}
+
+async fn follow(server: &Server, hash: &[u8]) -> Streaming<Invoice> {
+    let request = SubscribeSingleInvoiceRequest { r_hash: hash.to_vec().into() };
+    server.lnd_invoices().await.subscribe_single_invoice(request).await.unwrap().into_inner()
+}
+
+#[tokio::test]
+async fn a_partly_lost_payment_is_canceled_with_the_amount_received_and_a_released_preimage() {
+    let (server, hash) = accepted_hold().await;
+    let mut updates = follow(&server, &hash).await;
+    let shown = |invoice: Invoice| (invoice.state(), invoice.preimage_released, invoice.amt_paid_sat);
+    assert_eq!(shown(soon(updates.message()).await.unwrap().unwrap()), (Accepted, false, 5));
+    let mut request = Request::new(SettleInvoiceMsg { preimage: PREIMAGE.0.to_vec().into() });
+    request.set_timeout(Duration::from_secs(2));
+    server.lnd_invoices().await.settle_invoice(request).await.unwrap();
+    server.consensus.advance(60_000);
+    server.finish(1, 2, FinalOutcome::Failed);
+    assert_eq!(shown(look_up(&server, &hash).await.unwrap()), (Accepted, true, 3));
+    server.finish(1, 1, FinalOutcome::Settled);
+    assert_eq!(shown(soon(updates.message()).await.unwrap().unwrap()), (Canceled, true, 3));
+    assert!(soon(updates.message()).await.unwrap().is_none());
+
+    set_settled_at_decision(&server, true).await;
+    let invoice = look_up(&server, &hash).await.unwrap();
+    assert_eq!((invoice.state(), invoice.settle_index, invoice.expiry), (Canceled, 0, 86_400));
+    let pending = ListInvoiceRequest { pending_only: true, ..Default::default() };
+    assert_eq!(server.lightning().await.list_invoices(pending).await.unwrap().get_ref().invoices, []);
+    assert_eq!(settle(&server, &PREIMAGE.0).await.unwrap_err().message(), "invoice already canceled");
+}
+
+#[tokio::test]
+async fn an_ordinary_invoice_goes_from_open_to_settled_in_one_update() {
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
+    let added = add(&server, Invoice { value: 1, ..Default::default() }).await.unwrap();
+    let mut updates = follow(&server, &added.r_hash).await;
+    let open = soon(updates.message()).await.unwrap().unwrap();
+    assert_eq!((open.state(), open.preimage_released, open.expiry), (Open, false, 86_400));
+    server.deliver(1, 1, &added.payment_request, 1_000, 1_000);
+    server.finish(1, 1, FinalOutcome::Settled);
+    let settled = soon(updates.message()).await.unwrap().unwrap();
+    assert_eq!((settled.state(), settled.preimage_released), (Settled, true));
 }
 
 #[tokio::test]

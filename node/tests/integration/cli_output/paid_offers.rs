@@ -95,6 +95,8 @@ async fn applications_of_lnd_and_lnmux_and_webhooks_see_a_settled_invoice() {
     assert_eq!((found.state(), found.memo.as_str()), (lnrpc::invoice::InvoiceState::Settled, "Tea"));
     assert!(pays(&found.r_preimage, &hash) && found.htlcs[0].custom_records.is_empty());
     assert_eq!(parse(&text(&found.htlcs[0].custom_channel_data))["offer"], details());
+    let detail = found.bolt12_detail.unwrap();
+    assert_eq!((&*detail.offer_hash, detail.quantity, &*detail.payer_note), (&OFFER.0[..], 3, NOTE));
     let decoded: Bolt11Invoice = found.payment_request.parse().unwrap();
     assert_eq!(decoded.amount_milli_satoshis(), Some(3_000));
     assert_eq!(decoded.description().to_string(), "Tea");

@@ -161,6 +161,9 @@ pub const SQUATTERS: u16 = 14;
 /// the level to it only when every enabled front node runs a supported release.
 pub const HOLD_NODES: u16 = 15;
 
+/// The feature level from which LND's API has LND's default expiry. An older replica would refuse a retry of such an invoice.
+pub const LND_EXPIRY: u16 = 15;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {

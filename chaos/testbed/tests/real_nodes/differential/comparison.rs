@@ -27,6 +27,8 @@ pub struct Comparison {
     pool: DescriptorPool,
     /// The values that each side chooses for itself, such as hashes, each with a name that is the same on both sides.
     names: [BTreeMap<String, String>; 2],
+    /// Whether the two sides may learn an outcome at different times, and a lost payment may leave a gap in the settle index.
+    pub allows_late_outcomes: bool,
     responses: usize,
     states: BTreeSet<(String, String)>,
     used: BTreeSet<&'static str>,
@@ -39,6 +41,7 @@ impl Comparison {
         Self {
             pool: DescriptorPool::decode(mux_proto::LND_DESCRIPTORS).unwrap(),
             names: Default::default(),
+            allows_late_outcomes: false,
             responses: 0,
             states: BTreeSet::new(),
             used: BTreeSet::new(),
@@ -96,7 +99,10 @@ impl Comparison {
             let is_close = difference.numbers().is_some_and(|(expected, found)| {
                 TIMES.iter().any(|time| field.ends_with(time)) && (expected - found).abs() <= TIME_TOLERANCE_S
             });
-            if expected == found || is_close {
+            let is_late = self.allows_late_outcomes
+                && ["settle_date", "settle_index", "htlcs.resolve_time"].contains(&field.as_str())
+                && difference.numbers().is_some_and(|(expected, found)| expected > 0 && found > 0);
+            if expected == found || is_close || is_late {
                 continue;
             }
             if let Some((name, _)) = EXCEPTIONS.iter().find(|(_, applies)| applies(&difference)) {
@@ -109,16 +115,21 @@ impl Comparison {
         }
     }
 
-    /// Fails on any unexpected difference, on an exception that was never needed, and on a state that never occurred.
-    pub fn finish(self) {
+    pub fn assert_no_differences(&self) {
         println!("          {} pairs of responses compared", self.responses);
         let unexpected = self.unexpected.iter().map(|((call, _), example)| format!("{call}: {example}"));
+        assert!(self.unexpected.is_empty(), "{}", unexpected.collect::<Vec<_>>().join("\n"));
+    }
+
+    /// Fails on any unexpected difference, on an exception that was never needed, and on a state that never occurred.
+    pub fn finish(self) {
+        self.assert_no_differences();
         let unused = EXCEPTIONS.iter().filter(|(name, _)| !self.used.contains(name));
         let unseen = STATES
             .iter()
             .filter(|(invoice, htlc)| !self.states.contains(&((*invoice).into(), (*htlc).into())));
-        let problems: Vec<_> = unexpected
-            .chain(unused.map(|(name, _)| format!("this exception was never needed: {name}")))
+        let problems: Vec<_> = unused
+            .map(|(name, _)| format!("this exception was never needed: {name}"))
             .chain(unseen.map(|states| format!("these states never occurred: {states:?}")))
             .collect();
         assert!(problems.is_empty(), "{}", problems.join("\n"));

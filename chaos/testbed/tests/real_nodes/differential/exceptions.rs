@@ -43,6 +43,10 @@ impl Difference<'_> {
         state(self.lnd) == lnd && state(self.own) == own
     }
 
+    fn is_released(&self) -> bool {
+        self.own.get("preimage_released").is_some_and(|is_released| is_released == "true")
+    }
+
     fn is_expiry_later_by(&self, blocks: u32) -> bool {
         self.field() == "htlcs.expiry_height"
             && self.numbers().is_some_and(|(lnd, own)| own - lnd == i64::from(blocks))
@@ -56,16 +60,14 @@ impl Difference<'_> {
 type Applies = fn(&Difference<'_>) -> bool;
 
 pub const EXCEPTIONS: &[(&str, Applies)] = &[
-    ("`r_preimage`", |at| {
-        at.path == "r_preimage"
-            && at.values().1 == Some("")
-            && at.own.get("state").is_some_and(|state| state != "SETTLED")
-    }),
+    ("`r_preimage`", |at| at.path == "r_preimage" && at.values().1 == Some("") && !at.is_released()),
     ("`route_hints`, `private`", |at| at.path.starts_with("route_hints.") || at.path == "private"),
     ("`features`", |at| at.path.starts_with("features.25.") && at.values().1.is_none()),
-    ("Default `expiry`", |at| at.path == "expiry" && at.numbers() == Some((86_400, 3_600))),
     ("`amt_paid_msat` of a cancelled invoice", |at| {
-        at.path.starts_with("amt_paid") && at.has_states("CANCELED", "CANCELED") && at.values().1 == Some("0")
+        at.path.starts_with("amt_paid")
+            && at.has_states("CANCELED", "CANCELED")
+            && at.values().1 == Some("0")
+            && !at.is_released()
     }),
     ("`htlcs[].expiry_height`", |at| {
         at.is_expiry_later_by(HOP_DELTA) || at.is_expiry_later_by(HOP_DELTA - HOLD_MARGIN)
@@ -74,9 +76,6 @@ pub const EXCEPTIONS: &[(&str, Applies)] = &[
         at.path.ends_with(&format!(".custom_records.{WIRE_RECORD}")) && at.values().1.is_none()
     }),
     ("`htlcs[].custom_channel_data`", |at| at.field() == "htlcs.custom_channel_data"),
-    ("`ACCEPTED` before `SETTLED`", |at| {
-        at.call == "SubscribeSingleInvoice" && at.path == "extra ACCEPTED update"
-    }),
     ("Replay of a paid invoice", |at| {
         at.call == "SubscribeInvoices, replay of adds" && at.has_states("SETTLED", "OPEN")
     }),
@@ -85,9 +84,7 @@ pub const EXCEPTIONS: &[(&str, Applies)] = &[
     }),
     ("An index that is too high", |at| at.is_refused_by_replica("SubscribeInvoices, future settle_index")),
     ("AMP, blinded paths", |at| at.is_refused_by_replica("AddInvoice, AMP")),
-    ("`cltv_expiry` above 1,008, NUL in `memo`", |at| {
-        at.is_refused_by_replica("AddInvoice, beyond the limits")
-    }),
+    ("`cltv_expiry` above 1,008", |at| at.is_refused_by_replica("AddInvoice, beyond the limits")),
     ("The hash of a deleted invoice", |at| at.is_refused_by_replica("AddHoldInvoice, deleted hash")),
     ("`DecodePayReq`", |at| at.call == "DecodePayReq, with a prefix" && at.values().1.is_none()),
 ];

@@ -40,14 +40,14 @@ pub struct Twin {
     /// Whether the payer has sent an HTLC.
     pub is_attempted: bool,
     /// The HTLCs in flight.
-    sent: Vec<[JoinHandle<Result<rpc::Attempt, Status>>; 2]>,
+    pub sent: Vec<[JoinHandle<Result<rpc::Attempt, Status>>; 2]>,
     updates: [Subscription<Invoice>; 2],
     /// The last state that `updates` delivered.
     state: Option<InvoiceState>,
 }
 
 pub struct Pair<'a> {
-    pub network: &'a Network,
+    pub network: &'a mut Network,
     pub clients: [Client; 2],
     pub comparison: Comparison,
     pub twins: Vec<Twin>,
@@ -60,7 +60,7 @@ pub struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    pub async fn new(network: &'a Network) -> Self {
+    pub async fn new(network: &'a mut Network) -> Self {
         let clients = [network.fronts[0].client.clone(), network.replica_as_lnd(0)];
         let live = [0, u64::MAX].map(|add_index| {
             clients
@@ -179,7 +179,7 @@ impl<'a> Pair<'a> {
         };
         let state = found[0].as_ref().map(Invoice::state).ok();
         if let [Ok(lnd), Ok(own)] = &found
-            && state == Some(InvoiceState::Settled)
+            && lnd.preimage_released
         {
             let pays = |one: &Invoice| {
                 Preimage((*one.r_preimage).try_into().unwrap()).payment_hash().0 == *one.r_hash
@@ -204,13 +204,9 @@ impl<'a> Pair<'a> {
 
     async fn compare_update(&mut self, at: usize) {
         let [lnd, own] = &mut self.twins[at].updates;
-        let mut updates = [lnd.next().await, own.next().await];
-        let states = updates.each_ref().map(|update| update.as_ref().map(Invoice::state).ok());
-        if states == [Some(InvoiceState::Settled), Some(InvoiceState::Accepted)] {
-            self.comparison.values("SubscribeSingleInvoice", "extra ACCEPTED update", [false, true]);
-            updates[1] = own.next().await;
-        }
-        let is_final = matches!(states[0], Some(InvoiceState::Settled | InvoiceState::Canceled));
+        let updates = [lnd.next().await, own.next().await];
+        let state = updates[0].as_ref().map(Invoice::state);
+        let is_final = matches!(state, Ok(InvoiceState::Settled | InvoiceState::Canceled));
         let ends = if is_final { Some([lnd.next().await, own.next().await]) } else { None };
         for messages in [Some(updates), ends].into_iter().flatten() {
             self.compare_invoices("SubscribeSingleInvoice", messages);

@@ -40,7 +40,7 @@ fn pick<T: Clone>(rng: &mut StdRng, choices: &[T]) -> T {
 }
 
 /// Returns preimages that do not depend on the seed, because no comparison depends on their values.
-fn preimages() -> [Preimage; 2] {
+pub fn preimages() -> [Preimage; 2] {
     [Preimage(rand::random()), Preimage(rand::random())]
 }
 
@@ -50,9 +50,9 @@ async fn add(pair: &mut Pair<'_>, rng: &mut StdRng) {
         rng,
         &[
             (String::new(), vec![]),
-            ("t\u{e9}a \"<&>\"\n\u{1f375}".into(), vec![]),
+            ("t\u{e9}a \"<&>\" \u{1f375}".into(), vec![]),
             ("m".repeat(639), vec![]),
-            ("m".repeat(1_024), vec![7; 32]),
+            ("m\n".repeat(512), vec![7; 32]),
             (String::new(), vec![8; 32]),
         ],
     );
@@ -86,6 +86,11 @@ async fn add_invalid(pair: &mut Pair<'_>, rng: &mut StdRng, at: usize) {
         Invoice { value: 10_000_100_000_000, ..valid() },
         Invoice { memo: "m".repeat(640), ..valid() },
         Invoice { memo: "m".repeat(1_025), ..valid() },
+        Invoice { memo: "Order 7\nTea".into(), ..valid() },
+        Invoice {
+            memo: pick(rng, &["\0", "\u{200d}", "\u{2028}", "\u{378}", "\u{f0000}"]).into(),
+            ..valid()
+        },
         Invoice { description_hash: vec![1; 31].into(), ..valid() },
         Invoice { expiry: 31_536_001, ..valid() },
         Invoice { cltv_expiry: 23, ..valid() },
@@ -133,21 +138,27 @@ async fn pay(pair: &mut Pair<'_>, rng: &mut StdRng, at: usize) {
 }
 
 async fn settle(pair: &mut Pair<'_>, at: usize) {
+    let is_accepted = send_preimage(pair, at).await;
+    pair.observe(at, |found| !is_accepted || found.state() == InvoiceState::Settled).await;
+}
+
+/// Calls `SettleInvoice`, and returns whether it succeeded.
+pub async fn send_preimage(pair: &mut Pair<'_>, at: usize) -> bool {
     let request =
         |side: usize| SettleInvoiceMsg { preimage: pair.twins[at].preimages[side].0.to_vec().into() };
     let responses: Responses<()> = pair.call("/invoicesrpc.Invoices/SettleInvoice", request).await;
     pair.comparison.responses("SettleInvoice", "invoicesrpc.SettleInvoiceResp", &responses);
-    pair.observe(at, |found| responses[0].is_err() || found.state() == InvoiceState::Settled).await;
+    responses[0].is_ok()
 }
 
-async fn cancel(pair: &mut Pair<'_>, at: usize) {
+pub async fn cancel(pair: &mut Pair<'_>, at: usize) {
     let request = |side: usize| CancelInvoiceMsg { payment_hash: pair.twins[at].added[side].r_hash.clone() };
     let responses: Responses<()> = pair.call("/invoicesrpc.Invoices/CancelInvoice", request).await;
     pair.comparison.responses("CancelInvoice", "invoicesrpc.CancelInvoiceResp", &responses);
     pair.observe(at, |_| true).await;
 }
 
-async fn delete(pair: &mut Pair<'_>, at: usize) {
+pub async fn delete(pair: &mut Pair<'_>, at: usize) {
     let request = |side: usize| api::DelCanceledInvoiceReq {
         invoice_hash: hex::encode(&pair.twins[at].added[side].r_hash),
     };
@@ -185,6 +196,10 @@ async fn list(pair: &mut Pair<'_>, rng: &mut StdRng) {
         creation_date_start,
         creation_date_end,
     };
+    compare_list(pair, request).await;
+}
+
+pub async fn compare_list(pair: &mut Pair<'_>, request: api::ListInvoiceRequest) {
     let mut pages: Responses<api::ListInvoiceResponse> =
         pair.call("/lnrpc.Lightning/ListInvoices", |_| request).await;
     let [lnd, own] = pages
@@ -341,8 +356,7 @@ pub async fn diverging(pair: &mut Pair<'_>) {
     pair.add("AddHoldInvoice, deleted hash", Kind::Hold, &valid, pair.twins[held].preimages.clone()).await;
     for (call, request) in [
         ("AddInvoice, AMP", Invoice { is_amp: true, ..valid.clone() }),
-        ("AddInvoice, beyond the limits", Invoice { cltv_expiry: 1_009, ..valid.clone() }),
-        ("AddInvoice, beyond the limits", Invoice { memo: "\0".into(), ..valid }),
+        ("AddInvoice, beyond the limits", Invoice { cltv_expiry: 1_009, ..valid }),
     ] {
         pair.add(call, Kind::OwnPreimage, &request, preimages()).await;
     }

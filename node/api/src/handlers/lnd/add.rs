@@ -9,10 +9,11 @@ use crate::handlers::view::bytes;
 use bitcoin::base58;
 use bytes::Bytes;
 use mux_proto::{invoicesrpc, lnrpc};
+use mux_raft::machine::{State, level};
 use mux_raft::types::{Msat, PaymentHash, Preimage};
 use muxd_lightning::invoice::{
-    DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress, FallbackError, HINTS_MAX, InvoiceDescription,
-    MIN_FINAL_CLTV_RANGE,
+    DEFAULT_EXPIRY_S, DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress, FallbackError, HINTS_MAX,
+    InvoiceDescription, MIN_FINAL_CLTV_RANGE,
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
@@ -22,6 +23,9 @@ const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// Maximum length of a memo, in bytes. A memo that payers see is limited to [`DESCRIPTION_BYTES_MAX`].
 const MEMO_BYTES_MAX: usize = 1_024;
+
+/// LND's default expiry, in seconds.
+const LND_EXPIRY_S: u64 = 86_400;
 
 const MSAT_PER_SAT: i64 = 1_000;
 const SAT_PER_BTC: i64 = 100_000_000;
@@ -148,7 +152,9 @@ fn wanted(context: &Context, requested: AddRequest) -> Result<InvoiceParams, Lnd
     if requested.route_hints.iter().any(|hint| hint.hop_hints.is_empty()) {
         return Err(refused("number of hop hint within a route must be positive"));
     }
+    let has_lnd_expiry = context.read_cluster(State::feature_level) >= level::LND_EXPIRY;
     Ok(InvoiceParams {
+        default_expiry_secs: if has_lnd_expiry { LND_EXPIRY_S } else { DEFAULT_EXPIRY_S },
         origin: requested.origin,
         amount_msat,
         description,

@@ -1,13 +1,14 @@
 //! Deletes a cancelled invoice.
 
 use super::error::{LndError, bytes_32, from_hex};
+use super::view;
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline};
 use mux_proto::lnrpc;
 use mux_raft::machine::Command;
 use mux_raft::types::PaymentHash;
 use muxd_replica::audit;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 pub(super) async fn delete_canceled_invoice(
     context: &Context,
@@ -24,6 +25,11 @@ pub(super) async fn delete_canceled_invoice(
         Ok(_) => Ok(Response::new(lnrpc::DelCanceledInvoiceResp {
             status: format!("canceled invoice deleted successfully: invoice hash {hash}"),
         })),
+        Err(LndError::Settled)
+            if context.find_invoice(hash).await?.is_some_and(|found| view::is_lost(context, &found)) =>
+        {
+            Err(Status::failed_precondition("cannot delete invoice after preimage release"))
+        }
         Err(LndError::StillOpen | LndError::Settled) => Err(LndError::NotCanceled.into()),
         Err(error) => Err(error.into()),
     }

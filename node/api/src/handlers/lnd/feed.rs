@@ -220,9 +220,11 @@ impl InvoiceEventFeed {
         range: (u64, u64),
     ) -> Result<Vec<IndexedInvoice>, ApiError> {
         let found = find_reportable(context, kind, range).await?;
-        let is_sent = |state: InvoiceState| state == InvoiceState::Open || state.is_decided();
-        let shown =
-            |one: &InvoiceWithParts| kind.show(context, one).filter(|_| is_sent(one.found.invoice.state));
+        let is_sent = |found: &FoundInvoice| {
+            let state = found.invoice.state;
+            state == InvoiceState::Open || (state.is_decided() && !view::is_lost(context, found))
+        };
+        let shown = |one: &InvoiceWithParts| kind.show(context, one).filter(|_| is_sent(&one.found));
         Ok(found.iter().map(|one| kind.numbered(context, &one.found, shown(one))).collect())
     }
 

@@ -107,7 +107,7 @@ fn accept_height(context: &Context, found: &FoundInvoice, part: &Part) -> u32 {
     part.joined_at_height.unwrap_or_else(estimate).max(1)
 }
 
-fn htlc_state(htlc: &Htlc) -> InvoiceHtlcState {
+pub(super) fn htlc_state(htlc: &Htlc) -> InvoiceHtlcState {
     match (htlc.verdict, htlc.final_state) {
         (Some(Verdict::Fail(_)), _) | (_, FinalState::Failed | FinalState::OperatorLost) => {
             InvoiceHtlcState::Canceled

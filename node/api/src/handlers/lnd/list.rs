@@ -131,7 +131,8 @@ fn page_after(page: InvoicePage, add_index: u64) -> Option<InvoicePage> {
 fn is_wanted(context: &Context, request: &lnrpc::ListInvoiceRequest, found: &FoundInvoice) -> bool {
     let invoice = &found.invoice;
     let is_pending = !matches!(invoice.state, InvoiceState::Canceled | InvoiceState::Expired)
-        && view::settled_at_ms(context, invoice).is_none();
+        && view::settled_at_ms(context, invoice).is_none()
+        && !view::is_lost(context, found);
     let created_s = context.calendar().date(invoice.created_at_ms) / 1_000;
     (is_pending || !request.pending_only)
         && created_s >= request.creation_date_start

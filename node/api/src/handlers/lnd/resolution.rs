@@ -1,8 +1,8 @@
 //! Waits until a decided invoice is shown as SETTLED.
 //!
-//! LND marks an invoice as SETTLED before `SettleInvoice` returns, and applications rely on that. The cluster does so
-//! only at the final resolution, which normally follows the settle decision after one commitment update with the peer.
-//! A short wait hides the difference.
+//! Before 0.22, LND marked an invoice as SETTLED before `SettleInvoice` returned, and applications rely on that. The cluster
+//! does so only at the final resolution, which normally follows the settle decision after one commitment update with the
+//! peer. A short wait hides the difference.
 
 use crate::handlers::context::Context;
 use mux_raft::machine::ScopedState;

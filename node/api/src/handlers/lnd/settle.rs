@@ -1,7 +1,7 @@
 //! Settles and cancels invoices.
 
 use super::error::{LndError, bytes_32};
-use super::{early, resolution};
+use super::{early, resolution, view};
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline, fresh_request};
 use crate::handlers::error::ApiError;
@@ -24,6 +24,9 @@ pub(super) async fn settle_invoice(
     let hash = preimage.payment_hash();
     if context.read_cluster(|state| state.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
+    }
+    if context.find_invoice(hash).await?.is_some_and(|found| view::is_lost(context, &found)) {
+        return Err(LndError::Canceled.into());
     }
     let settled = match context.settle(hash, None, Some(preimage), deadline).await {
         // The preimage matches the hash, so this is not a hold invoice: the cluster already has its preimage.
@@ -55,7 +58,8 @@ async fn is_canceled(context: &Context, hash: PaymentHash) -> Result<bool, ApiEr
         .is_some_and(|found| matches!(found.invoice.state, InvoiceState::Canceled | InvoiceState::Expired)))
 }
 
-/// `invoicesrpc.Invoices/CancelInvoice`: succeeds without effect if the invoice is already cancelled.
+/// `invoicesrpc.Invoices/CancelInvoice`: succeeds without effect if the invoice is already cancelled. Unlike LND, it
+/// fails after a lost payment, because applications take its success as permission to refund.
 pub(super) async fn cancel_invoice(
     context: &Context,
     request: Request<invoicesrpc::CancelInvoiceMsg>,

@@ -5,10 +5,12 @@ use super::feed::{InvoiceEventFeed, InvoiceSubscriber};
 use super::invoice_stream::{InvoiceSender, InvoiceStream, StreamEnd};
 use super::{resolution, view};
 use crate::handlers::RpcResult;
+use crate::handlers::add_invoice::has_given_preimage;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
 use mux_proto::invoicesrpc;
 use mux_proto::lnrpc::invoice::InvoiceState as LndState;
+use mux_raft::machine::model::{InvoiceKind, InvoiceState};
 use mux_raft::types::PaymentHash;
 use muxd_common::task;
 use std::sync::Arc;
@@ -54,23 +56,34 @@ async fn deliver(
     while !matches!(sent, Some(LndState::Settled | LndState::Canceled)) {
         if is_decided {
             drop(follower);
-            return deliver_settled(context, hash, subscriber).await;
+            return deliver_outcome(context, hash, subscriber).await;
         }
         let change = subscriber.wait(follower.next()).await?.ok_or(StreamEnd::Slow)?;
         is_decided = change.state.is_decided();
-        let state = view::shown(change.state);
+        let state = match change.state {
+            InvoiceState::Open => LndState::Open,
+            InvoiceState::Accepted => LndState::Accepted,
+            InvoiceState::Canceled | InvoiceState::Expired => LndState::Canceled,
+            InvoiceState::Settling | InvoiceState::Settled | InvoiceState::Partial => continue,
+        };
         if change.sequence <= seen || sent == Some(state) {
             continue;
         }
         let Some(one) = view::find(context, hash).await? else { continue };
+        // LND sends no update between OPEN and the final state, except for a hold invoice.
+        let invoice = &one.found.invoice;
+        let is_hold = invoice.terms.kind == InvoiceKind::Hold && !has_given_preimage(invoice);
+        if state == LndState::Accepted && invoice.state.is_decided() && !is_hold {
+            continue;
+        }
         subscriber.send(Arc::new(view::invoice_in_state(context, &one, state))).await?;
         sent = Some(state);
     }
     Ok(())
 }
 
-/// Sends the SETTLED update. Watches the state, because enabling `lnd_settled_at_decision` emits no event.
-async fn deliver_settled(
+/// Sends the last update of a decided invoice. Watches the state, because enabling `lnd_settled_at_decision` emits no event.
+async fn deliver_outcome(
     context: &Context,
     hash: PaymentHash,
     subscriber: &InvoiceSender,
@@ -81,9 +94,9 @@ async fn deliver_settled(
         found = subscriber.wait(view::find(context, hash)).await??;
     }
     let invoice = found.map(|one| view::invoice(context, &one));
-    match invoice.filter(|invoice| invoice.state() == LndState::Settled) {
+    match invoice.filter(|invoice| invoice.state() != LndState::Accepted) {
         Some(invoice) => subscriber.send(Arc::new(invoice)).await,
-        // A PARTIAL invoice stays ACCEPTED, and LND does not end the stream in that state.
+        // An invoice with unknown parts stays ACCEPTED, and LND does not end the stream in that state.
         None => subscriber.wait(std::future::pending()).await,
     }
 }

@@ -6,13 +6,13 @@
 //! | ACCEPTED | ACCEPTED |
 //! | SETTLING | ACCEPTED, because the payment is decided but not final |
 //! | SETTLED | SETTLED |
-//! | PARTIAL | ACCEPTED, permanently. The payer has the preimage, but part of the payment was lost, so neither "paid" nor "unpaid" is true. An alarm notifies the operator |
+//! | PARTIAL | CANCELED, with the amount received, if a part was lost. ACCEPTED if a restore only lacks the record of a part, because the whole payment may have arrived |
 //! | CANCELED, EXPIRED | CANCELED |
 //!
 //! With the setting `lnd_settled_at_decision`, SETTLING and PARTIAL are shown as SETTLED. An invoice that was shown as
 //! SETTLED stays SETTLED when the setting is disabled.
 
-use super::htlcs::htlcs;
+use super::htlcs::{htlc_state, htlcs};
 use super::{decode, early, stateless};
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
@@ -81,13 +81,20 @@ pub(super) async fn with_parts(
         .await
 }
 
-/// Maps an invoice state to LND's state, for the case that `lnd_settled_at_decision` is disabled.
-pub(super) fn shown(state: InvoiceState) -> LndState {
-    match state {
+/// Returns whether a decided invoice is shown as CANCELED, because it has ended with a part that is known to be lost.
+pub(super) fn is_lost(context: &Context, found: &FoundInvoice) -> bool {
+    found.invoice.state == InvoiceState::Partial
+        && found.htlcs.iter().any(|htlc| htlc_state(htlc) == lnrpc::InvoiceHtlcState::Canceled)
+        && settled_at_ms(context, &found.invoice).is_none()
+}
+
+/// Returns LND's state for an invoice that is not shown as SETTLED yet.
+fn unsettled_state(context: &Context, found: &FoundInvoice) -> LndState {
+    match found.invoice.state {
         InvoiceState::Open => LndState::Open,
-        InvoiceState::Accepted | InvoiceState::Settling | InvoiceState::Partial => LndState::Accepted,
-        InvoiceState::Settled => LndState::Settled,
         InvoiceState::Canceled | InvoiceState::Expired => LndState::Canceled,
+        _ if is_lost(context, found) => LndState::Canceled,
+        _ => LndState::Accepted,
     }
 }
 
@@ -122,7 +129,7 @@ pub(super) fn invoice_in_state(context: &Context, one: &InvoiceWithParts, state:
 fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invoice) -> lnrpc::Invoice {
     let is_paid =
         invoice.state.is_decided() || (invoice.state == InvoiceState::Accepted && !invoice.needs_preimage());
-    if is_paid && message.state() != LndState::Settled {
+    if is_paid && !matches!(message.state(), LndState::Settled | LndState::Canceled) {
         let now_ms =
             context.read_cluster(mux_raft::machine::State::date_ms).max(context.wiring.clock.wall_ms());
         let missing_s =
@@ -139,7 +146,7 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
     let addresses = context.addresses.current();
     let (address, description) = addresses.read(invoice);
     let settled_at_ms = settled_at_ms(context, invoice).filter(|_| !one.is_withheld);
-    let state = if settled_at_ms.is_some() { LndState::Settled } else { shown(invoice.state) };
+    let state = if settled_at_ms.is_some() { LndState::Settled } else { unsettled_state(context, found) };
     let payment_request = match invoice.terms.kind {
         InvoiceKind::Stateless => stateless::payment_request(context, invoice, address),
         InvoiceKind::Stored | InvoiceKind::Hold => invoice.bolt11().to_owned(),
@@ -195,8 +202,15 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
         amp_invoice_state: Default::default(),
         is_blinded: false,
         blinded_path_config: None,
-        preimage_released: false,
-        bolt12_detail: None,
+        // LND claims an HTLC on chain without a decision if it knows the preimage from elsewhere.
+        preimage_released: invoice.state.is_decided()
+            || found.htlcs.iter().any(|htlc| htlc_state(htlc) == lnrpc::InvoiceHtlcState::Settled),
+        bolt12_detail: invoice.offer_payment().map(|paid| lnrpc::OfferInvoiceDetail {
+            offer_hash: bytes(&paid.offer.0),
+            invreq_payer_id: bytes(&paid.payer_key.0),
+            quantity: paid.quantity.unwrap_or(0),
+            payer_note: paid.note,
+        }),
     }
 }
 
@@ -214,6 +228,7 @@ fn back_to(mut invoice: lnrpc::Invoice, state: LndState) -> lnrpc::Invoice {
         }
     }
     (invoice.settle_date, invoice.settle_index, invoice.r_preimage) = (0, 0, Bytes::new());
+    invoice.preimage_released = false;
     if state == LndState::Open {
         (invoice.amt_paid_sat, invoice.amt_paid_msat) = (0, 0);
         invoice.htlcs.clear();
@@ -231,17 +246,4 @@ pub(super) fn seconds(at_ms: LogTimeMs) -> i64 {
 
 fn signed(amount: Msat) -> i64 {
     i64::try_from(amount.0).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_settled_state_maps_to_lnds_settled_state() {
-        use InvoiceState as S;
-        for state in [S::Open, S::Accepted, S::Settling, S::Settled, S::Partial, S::Canceled, S::Expired] {
-            assert_eq!(shown(state) == LndState::Settled, state == S::Settled, "{state:?}");
-        }
-    }
 }

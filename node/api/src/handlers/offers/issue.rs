@@ -68,7 +68,7 @@ impl BlindedIssuer for Context {
             amount_msat: amount,
             description: InvoiceDescription::Plain(String::new()),
             label: None,
-            expiry_s: defaults.expiry_secs.min(remaining_s),
+            expiry_s: defaults.expiry_secs.unwrap_or(invoice::DEFAULT_EXPIRY_S).min(remaining_s),
             min_final_cltv: defaults.min_final_cltv,
             fallback: None,
             hints,

@@ -88,11 +88,11 @@ fn pasted_endpoint_addresses_are_normalized_or_reported_with_a_correction() {
 
 #[test]
 fn durations_with_units_and_localhost_listeners_are_accepted() {
-    let text = EXAMPLE.replace("expiry_secs = 3600", "expiry_secs = \"2 days\"");
+    let text = EXAMPLE.replace("#expiry_secs = 3600", "expiry_secs = \"2 days\"");
     let (_dir, file) = dir_with_config(&text);
     let given = ["links.degraded_after_ms=15s", "shutdown.grace_secs=1min", "metrics.listen=localhost:5"];
     let config = Config::load(&file, &given.map(str::to_owned)).unwrap();
-    assert_eq!(config.invoices.expiry_secs, 172_800);
+    assert_eq!(config.invoices.expiry_secs, Some(172_800));
     assert_eq!((config.links.degraded_after_ms, config.shutdown.grace_secs), (15_000, 60));
     assert_eq!(config.metrics.listen.to_string(), "127.0.0.1:5");
     let wrong = problems(&text, &["invoices.expiry_secs=1,5h", "metrics.listen=:9101"]);
