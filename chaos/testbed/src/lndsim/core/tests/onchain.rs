@@ -7,6 +7,26 @@ const CSV: u32 = 4;
 /// Confirmations that LND requires for the close of a 10,000,000 sat channel.
 const CONFIRMATIONS: u32 = 3;
 
+/// Returns a node that has signed a settle without storing its preimage.
+fn signed_on_lnd_0_21() -> (Fixture, StreamId, HtlcKey) {
+    let mut fixture = Fixture::new();
+    fixture.flags(ctl::SetFlagsRequest { version: Some("0.21.7-beta".to_owned()), ..Default::default() });
+    fixture.limit(ctl::Stage::Signed);
+    let stream = fixture.connect();
+    let key = fixture.add(1);
+    fixture.settle(stream, key, 1);
+    (fixture, stream, key)
+}
+
+#[test]
+fn lnd_0_22_closes_for_an_incomplete_settle_and_claims_it_without_a_replay() {
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Signed);
+    fixture.take_deliveries();
+    fixture.mine_to(EXPIRY - 16 + CONFIRMATIONS + 1 + CSV);
+    assert!(fixture.take_deliveries().is_empty());
+    assert_eq!(fixture.final_events(key), [(true, false)]);
+}
+
 #[test]
 fn an_on_chain_htlc_is_replayed_with_its_expiry_as_auto_fail_height() {
     let (mut fixture, _, key) = Fixture::with_held_htlc();
@@ -139,8 +159,8 @@ fn an_unclaimed_htlc_output_is_failed_back_at_its_expiry() {
 }
 
 #[test]
-fn an_incomplete_off_chain_settle_does_not_make_lnd_force_close_before_expiry() {
-    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Signed);
+fn an_incomplete_off_chain_settle_does_not_make_lnd_0_21_force_close_before_expiry() {
+    let (mut fixture, _, key) = signed_on_lnd_0_21();
     fixture.mine_to(EXPIRY - 1);
     assert_eq!(
         fixture.core.state().channels[0].status(),
@@ -154,7 +174,7 @@ fn an_incomplete_off_chain_settle_does_not_make_lnd_force_close_before_expiry() 
 
 #[test]
 fn a_timely_force_close_replays_an_incompletely_settled_htlc_for_an_on_chain_claim() {
-    let (mut fixture, stream, key) = Fixture::settled_up_to(ctl::Stage::Signed);
+    let (mut fixture, stream, key) = signed_on_lnd_0_21();
     fixture.mine_to(EXPIRY - 22);
     fixture.take_deliveries();
     assert!(matches!(fixture.close_channel(true), Ok(Reply::Closing(CHAN, _))));
@@ -196,7 +216,7 @@ fn a_close_with_the_peers_latest_commitment_records_no_resolution_for_a_removed_
 
 #[test]
 fn a_close_with_the_peers_previous_commitment_replays_an_htlc_with_a_signed_settle() {
-    let (mut fixture, stream, key) = Fixture::settled_up_to(ctl::Stage::Signed);
+    let (mut fixture, stream, key) = signed_on_lnd_0_21();
     fixture.take_deliveries();
     fixture.close(Commitment::RemotePrevious);
     assert_eq!(fixture.take_deliveries(), [key]);
