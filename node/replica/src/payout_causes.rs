@@ -128,7 +128,7 @@ pub fn failure(reason: FailureReason, detail: &str) -> Failure {
 
 /// Returns a payment's destination, unless blinded paths hide it or retention has removed it.
 pub fn payee(payment: &OutgoingPayment) -> Option<NodePubkey> {
-    if let Ok(invoice) = payment.order.payment_request.parse::<ForeignInvoice>() {
+    if let Ok(invoice) = ForeignInvoice::stored(&payment.order.payment_request) {
         return invoice.blinded_paths.is_empty().then(|| NodePubkey(invoice.payee.serialize()));
     }
     let ordered = || SendPaymentRequest::decode(&*payment.order.options).ok()?.dest.as_ref().try_into().ok();

@@ -76,17 +76,41 @@ impl FromStr for ForeignInvoice {
     type Err = ForeignInvoiceError;
 
     fn from_str(text: &str) -> Result<Self, ForeignInvoiceError> {
-        let invalid = |why: &str| ForeignInvoiceError::Invalid(why.into());
-        let signed: SignedRawBolt11Invoice = text.parse().map_err(|error| match error {
-            Bolt11ParseError::DescriptionDecodeError(_) => invalid("description is not valid UTF-8"),
-            error => ForeignInvoiceError::Syntax(error),
-        })?;
+        let signed = decode(text)?;
         check_fields(&signed).map_err(ForeignInvoiceError::Invalid)?;
-        let text = text.to_lowercase();
-        let payee = signer(&text, &signed).ok_or_else(|| invalid("invalid invoice signature"))?;
-        if signed.payee_pub_key().is_some() && low_s(&signed) != signed.signature().0.to_standard() {
+        let is_high_s =
+            signed.payee_pub_key().is_some() && low_s(&signed) != signed.signature().0.to_standard();
+        let invoice = Self::verified(text, signed)?;
+        if is_high_s {
             return Err(invalid("invoice signature is not in low-S form"));
         }
+        Ok(invoice)
+    }
+}
+
+fn invalid(why: &str) -> ForeignInvoiceError {
+    ForeignInvoiceError::Invalid(why.into())
+}
+
+fn decode(text: &str) -> Result<SignedRawBolt11Invoice, ForeignInvoiceError> {
+    text.parse().map_err(|error| match error {
+        Bolt11ParseError::DescriptionDecodeError(_) => invalid("description is not valid UTF-8"),
+        error => ForeignInvoiceError::Syntax(error),
+    })
+}
+
+impl ForeignInvoice {
+    /// Reads the request of a recorded payment. It may have malformed fields, which an earlier release accepted.
+    ///
+    /// # Errors
+    /// The text is no invoice.
+    pub fn stored(text: &str) -> Result<Self, ForeignInvoiceError> {
+        Self::verified(text, decode(text)?)
+    }
+
+    fn verified(text: &str, signed: SignedRawBolt11Invoice) -> Result<Self, ForeignInvoiceError> {
+        let text = text.to_lowercase();
+        let payee = signer(&text, &signed).ok_or_else(|| invalid("invalid invoice signature"))?;
         let (raw, ..) = signed.into_parts();
         let hash = raw.payment_hash().ok_or_else(|| invalid("no payment hash found"))?;
         let hash = PaymentHash(*hash.0.as_ref());
@@ -295,6 +319,13 @@ mod tests {
             assert_eq!(error(&[(tag, &[1; 31])]), text);
         }
         assert_eq!(error(&[(13, &[0xff])]), "description is not valid UTF-8");
+    }
+
+    #[test]
+    fn a_stored_request_with_a_malformed_field_keeps_its_hash_and_paths() {
+        let text = signed(&[(1, &[6; 32]), (19, &[1; 31]), (BLINDED_PATH_TAG, &path())]);
+        let invoice = ForeignInvoice::stored(&text).unwrap();
+        assert_eq!((invoice.hash, invoice.blinded_paths.len()), (PaymentHash([5; 32]), 1));
     }
 
     #[test]

@@ -318,7 +318,7 @@ impl AttemptTracker<'_> {
     }
 
     async fn has_safe_paths(&self, payment_request: &str) -> Result<bool, Cause> {
-        let paths = match payment_request.parse::<ForeignInvoice>() {
+        let paths = match ForeignInvoice::stored(payment_request) {
             Ok(invoice) if !invoice.blinded_paths.is_empty() => invoice.blinded_paths,
             _ => return Ok(true),
         };

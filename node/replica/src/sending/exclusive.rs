@@ -45,7 +45,7 @@ impl Sender {
         let invalid = || self.unreadable(&node, "it listed an invalid payment");
         let payment = new_payment(&listed, tag).ok_or_else(invalid)?;
         let hash = payment.hash;
-        let has_invoice = listed.payment_request.parse().is_ok_and(|one: ForeignInvoice| one.hash == hash);
+        let has_invoice = ForeignInvoice::stored(&listed.payment_request).is_ok_and(|one| one.hash == hash);
         let status = records::record(listed).status;
         // LND lists an AMP payment under its set id, to which no preimage fits. Nobody can pay that id again.
         match &status {

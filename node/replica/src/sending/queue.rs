@@ -104,7 +104,7 @@ impl Sender {
     fn demand_of(&self, payment: &OutgoingPayment) -> Demand {
         let options = SendPaymentRequest::decode(payment.order.options.as_slice()).unwrap_or_default();
         let mut demand = Demand::of(&options, payment.amount_msat.0);
-        match payment.order.payment_request.parse::<ForeignInvoice>() {
+        match ForeignInvoice::stored(&payment.order.payment_request) {
             Ok(invoice) if invoice.allows_parts() => {
                 let shards = BlindedPaths::of(&invoice).shards_max(payment.amount_msat.0);
                 demand = demand.with_path_shards(&options, shards);

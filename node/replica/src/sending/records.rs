@@ -45,7 +45,7 @@ pub(super) fn restrict_paths(
     node: NodePubkey,
     attempts: &[Attempt],
 ) {
-    let Ok(invoice) = message.payment_request.parse::<ForeignInvoice>() else { return };
+    let Ok(invoice) = ForeignInvoice::stored(&message.payment_request) else { return };
     let paths = BlindedPaths::of(&invoice);
     let positions = paths.for_attempt(node, attempts);
     if (1..invoice.blinded_paths.len()).contains(&positions.len()) {

@@ -36,7 +36,7 @@ impl Details {
 
     fn of_payment(payment: &OutgoingPayment) -> Self {
         let preimage = payment.success().map(|success| hex::encode(success.preimage.0)).unwrap_or_default();
-        let Ok(invoice) = payment.order.payment_request.parse::<ForeignInvoice>() else {
+        let Ok(invoice) = ForeignInvoice::stored(&payment.order.payment_request) else {
             return Self { preimage, ..Self::default() };
         };
         let description = invoice.description().map(|text| text.as_inner().0.clone()).unwrap_or_default();
