@@ -4,7 +4,8 @@
 //! with one LND would leave the payment in flight until it restarts.
 
 use crate::blinding::{BlindedInvoice, PaymentPath};
-use crate::invoice::{currency, encode};
+use crate::invoice::currency;
+use crate::invoice::encode::{field, group, signed};
 use crate::keys::Network;
 use bitcoin::bech32::{ByteIterExt as _, Fe32};
 use bitcoin::hashes::{Hash as _, sha256};
@@ -227,15 +228,6 @@ fn encode(path: &PaymentPath) -> Result<Vec<Fe32>, WrapError> {
     Ok(field(BLINDED_PATH_TAG, &bytes.into_iter().bytes_to_fes().collect::<Vec<_>>()))
 }
 
-fn field(tag: u8, data: &[Fe32]) -> Vec<Fe32> {
-    [&[usize::from(tag), data.len() / 32, data.len()].map(group)[..], data].concat()
-}
-
-/// Returns the five lowest bits of a number.
-fn group(number: usize) -> Fe32 {
-    Fe32::try_from(number.to_le_bytes()[0] % 32).unwrap_or(Fe32::Q)
-}
-
 fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> Option<String> {
     let key = loop {
         let mut bytes = [0; 32];
@@ -244,7 +236,7 @@ fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> Option<String> {
             break key;
         }
     };
-    encode::signed(raw, &key)
+    signed(raw, &key)
 }
 
 #[cfg(test)]

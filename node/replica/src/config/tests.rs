@@ -68,7 +68,9 @@ fn the_example_configuration_is_valid_and_shows_the_default_values() {
         tables.into_iter().for_each(|table| table.retain(|key, _| keep(key)));
     }
     let file = write(dir.path(), "short.toml", &table.to_string());
-    assert_eq!(Config::load(&file, &[]).unwrap(), config, "the example says the defaults");
+    // Without this key, each API has its own default.
+    let expiry = ["invoices.expiry_secs=3600".to_owned()];
+    assert_eq!(Config::load(&file, &expiry).unwrap(), config, "the example says the defaults");
 }
 
 /// Until the feature level is raised, a replica can be rolled back to the previous version, which rejects unknown keys.

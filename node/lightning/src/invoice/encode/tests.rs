@@ -38,7 +38,8 @@ fn readings(text: &str) -> usize {
         let data = message[at..].iter().copied().bytes_to_fes().take(length).chain(signature.iter().copied());
         let text: String = data.with_checksum::<Bech32>(&prefix).chars().collect();
         let invoice: SignedRawBolt11Invoice = text.parse().ok()?;
-        invoice.payment_hash().map(drop)
+        let has_description = invoice.description().is_some() || invoice.description_hash().is_some();
+        invoice.payment_hash().filter(|_| has_description).map(drop)
     };
     let lengths = |at: usize| 8 * (message.len() - at - 1) / 5 + 1..=8 * (message.len() - at) / 5;
     (network..=network + 21).map(|at| lengths(at).filter_map(|length| read(at, length)).count()).sum()
