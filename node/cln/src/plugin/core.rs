@@ -75,7 +75,7 @@ struct OpenCall {
     /// Whether the last list showed the HTLC's channel on chain.
     is_on_chain: bool,
     /// The proxy's answer, which waits until a list shows that CLN still has the HTLC.
-    deferred: Option<Answer>,
+    deferred: Option<Box<Answer>>,
 }
 
 /// What the plugin does with a call after a block.
@@ -83,7 +83,7 @@ enum Deadline {
     Keep,
     Fail,
     /// Passes on the deferred answer.
-    Answer(Answer),
+    Answer(Box<Answer>),
     /// Gives up the call without an answer. CLN frees the HTLCs of a channel that it forgets, and an answer would make
     /// it use that memory.
     Abandon,
@@ -282,7 +282,7 @@ impl Plugin {
             Ok(ToPlugin::Answer(call, answer)) if self.interceptor == Some(client) => {
                 match self.calls.get_mut(&call).filter(|open| open.is_on_chain) {
                     Some(open) => {
-                        open.deferred.get_or_insert(answer);
+                        open.deferred.get_or_insert_with(|| Box::new(answer));
                         self.check_deadlines();
                     }
                     None => self.answer(call, &answer),
