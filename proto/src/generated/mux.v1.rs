@@ -51,7 +51,7 @@ pub struct Settings {
     /// How long invoices are kept after they finish. 0 keeps them forever.
     #[prost(uint64, optional, tag = "7")]
     pub keep_finished_ms: ::core::option::Option<u64>,
-    /// LND's API reports SETTLED at the settle decision, as LND does, instead of at the final resolution.
+    /// LND's API reports SETTLED at the settle decision, as LND did before 0.22, instead of at the final resolution.
     #[prost(bool, optional, tag = "8")]
     pub lnd_settled_at_decision: ::core::option::Option<bool>,
     /// The cluster pays its own invoices without a route. Needs feature level 14.
