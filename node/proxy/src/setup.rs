@@ -79,10 +79,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
     let dir = Box::pin(proxy_dir::choose(&node, options, join_dir)).await?;
     let (mut document, mut record) =
         (Document::read(dir.join(CONFIG))?, Document::read(dir.join(SETUP_RECORD))?);
-    // A node that is already set up must still get new macaroons and join files.
-    if document.is_new() {
-        node.release.check()?;
-    }
+    check_release(&node, &document)?;
     Box::pin(proxy_dir::claim(&node, &document, &mut record, join_dir)).await?;
     node.add_section(&mut document)?;
     let peer_warning = node.add_peer_address(&mut document);
@@ -147,6 +144,11 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
         warnings: warnings.into_iter().chain(peer_warning).chain(node.warnings()).collect(),
         needs_node_restart,
     })
+}
+
+/// Refuses an old node, unless it is already set up: that one must still get new macaroons and join files.
+fn check_release(node: &Node, config: &Document) -> anyhow::Result<()> {
+    if config.is_new() { node.release.check() } else { Ok(()) }
 }
 
 fn check_replacement(options: &SetupOptions, node: &Node) -> anyhow::Result<()> {

@@ -281,7 +281,9 @@ impl Core {
     }
 
     pub(super) fn channel_event(&mut self, kind: event::UpdateType, channel: event::Channel) {
-        self.outputs
-            .push(Output::ChannelEvent(ChannelEventUpdate { r#type: kind.into(), channel: Some(channel) }));
+        self.outputs.push(Output::ChannelEvent(Box::new(ChannelEventUpdate {
+            r#type: kind.into(),
+            channel: Some(channel),
+        })));
     }
 }

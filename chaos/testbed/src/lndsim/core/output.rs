@@ -34,7 +34,7 @@ pub enum Output {
     /// Publish a new block.
     Block(BlockEpoch),
     /// Publish a channel event.
-    ChannelEvent(lnrpc::ChannelEventUpdate),
+    ChannelEvent(Box<lnrpc::ChannelEventUpdate>),
     /// Publish [`super::Core::commitment_event`] for this channel. Occurs several times per HTLC.
     Commitment(u64),
     /// Publish the startup state.

@@ -268,7 +268,7 @@ impl NodeRuntime {
             Output::HtlcEvent(event) => drop(self.htlc_events.send(event)),
             Output::Payment(payment) => drop(self.payment_updates.send(payment.into())),
             Output::Block(epoch) => drop(self.blocks.send(epoch)),
-            Output::ChannelEvent(event) => drop(self.channel_events.send(event)),
+            Output::ChannelEvent(event) => drop(self.channel_events.send(*event)),
             // These events are frequent, so build them only if there is a subscriber.
             Output::Commitment(chan_id) if self.channel_events.receiver_count() > 0 => {
                 if let Some(event) = core.commitment_event(chan_id) {
