@@ -111,7 +111,7 @@ async fn payment_requests_are_written_and_refused_by_the_rules_of_lnd(backend: B
     for client in both.into_iter().rev() {
         assert_eq!(
             unknown.send(client).await.unwrap().failure_reason(),
-            PaymentFailureReason::FailureReasonError
+            PaymentFailureReason::FailureReasonNoRoute
         );
     }
     assert!(succeeded(&valid.send(both[1]).await.unwrap()));

@@ -3,7 +3,6 @@
 //! LND records a payment before it builds the first HTLC. If that step fails, the payment stays in flight until LND
 //! restarts (routing/payment_lifecycle.go), and so would its budget and its user's funds.
 
-use crate::handlers::lnd::decode::feature;
 use mux_proto::routerrpc::SendPaymentRequest;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 
@@ -29,12 +28,6 @@ pub(super) fn why_unpayable(
     {
         return Some(
             "this is an AMP invoice, and the cluster does not pay with AMP: ask for an ordinary invoice",
-        );
-    }
-    let bits = invoice.map(ForeignInvoice::feature_bits).unwrap_or_default();
-    if bits.iter().map(|bit| feature(*bit)).any(|feature| feature.is_required && !feature.is_known) {
-        return Some(
-            "the invoice requires an unknown feature, which `muxcli decode --json` lists: ask for another invoice",
         );
     }
     if invoice.is_none() && request.payment_addr.is_empty() {
