@@ -53,12 +53,20 @@ impl Cluster {
     /// # Errors
     /// [`WaitError`] if that takes longer than `within`.
     pub async fn wait_newest_level(&mut self, within: Duration) -> Result<(), WaitError> {
+        self.wait_level(COMMAND_FORMAT, within).await
+    }
+
+    /// Waits until every replica is at least at this feature level.
+    ///
+    /// # Errors
+    /// [`WaitError`] if that takes longer than `within`.
+    pub async fn wait_level(&mut self, wanted: u16, within: Duration) -> Result<(), WaitError> {
         let clients: Vec<_> = self.replicas.iter().map(|replica| replica.client.clone()).collect();
-        until("the cluster is at the newest feature level", within, || async {
+        until("the cluster is at the expected feature level", within, || async {
             let requests = futures::future::join_all(clients.iter().map(ReplicaClient::status)).await;
             let mut levels =
                 requests.iter().map(|status| status.as_ref().map_or(0, |status| status.feature_level));
-            levels.all(|level| level >= u32::from(COMMAND_FORMAT)).then_some(())
+            levels.all(|level| level >= u32::from(wanted)).then_some(())
         })
         .await
     }

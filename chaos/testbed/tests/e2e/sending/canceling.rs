@@ -96,8 +96,7 @@ async fn a_rest_or_websocket_caller_cancels_by_closing_its_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn below_level_15_a_payment_continues_without_its_caller() {
     let world =
-        SendingCluster::start(|options| (options.lnds, options.start_as.feature_level_max) = (1, Some(14)))
-            .await;
+        SendingCluster::start(|options| (options.lnds, options.start_as.level_hold) = (1, Some(14))).await;
     let invoice = after_failures(2);
     drop(world.begin_cancelable(0, &invoice).await);
     world.assert_paid_by_one_attempt(1, &invoice).await;

@@ -60,11 +60,14 @@ impl TestCluster {
         let began = std::time::Instant::now();
         let mut options = ClusterOptions::new(Executable::at(env!("CARGO_BIN_EXE_demo")));
         change(&mut options);
-        let is_old = options.start_as.is_old() || options.start_as.level_hold.is_some();
+        let (is_old, hold) = (options.start_as.is_old(), options.start_as.level_hold);
         let mut cluster = Cluster::start(options).await.unwrap();
         if !is_old {
             // Wait now, because the feature level cannot rise once a test has stopped a replica.
-            cluster.wait_newest_level(SOON).await.unwrap();
+            cluster
+                .wait_level(hold.unwrap_or(mux_raft::machine::command::COMMAND_FORMAT), SOON)
+                .await
+                .unwrap();
         }
         let ledger = Arc::new(Ledger::default());
         let load = LoadGenerator::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();

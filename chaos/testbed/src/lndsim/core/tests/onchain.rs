@@ -84,8 +84,9 @@ fn a_claim_on_the_peers_commitment_is_final_after_one_block() {
 }
 
 #[test]
-fn the_peers_timeout_spend_is_recorded_as_settled_if_the_node_was_claiming() {
+fn lnd_0_21_2_records_the_peers_timeout_spend_as_settled_if_it_was_claiming() {
     let (mut fixture, stream, key) = Fixture::with_held_htlc();
+    fixture.flags(ctl::SetFlagsRequest { version: Some("0.21.2-beta".to_owned()), ..Default::default() });
     fixture.core.db.chain.claims_stuck = true;
     fixture.close(Commitment::RemoteLatest);
     fixture.settle(stream, key, 1);
