@@ -33,7 +33,7 @@ pub enum Payee {
 
 /// A hold invoice.
 pub struct HoldInvoice {
-    payee: Payee,
+    pub payee: Payee,
     preimage: Preimage,
     pub hash: PaymentHash,
     pub payment_request: String,

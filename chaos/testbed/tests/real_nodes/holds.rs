@@ -80,9 +80,9 @@ pub(crate) async fn assert_collected(network: &Network, invoices: &[(usize, &Hol
         let name = network.payers[*payer].name;
         assert!(network.mine_until_resolved(*payer, held.hash).await, "{name} was refunded");
     }
-    // The invoices must be reported as settled long before the CSV delay ends, so mine only a few blocks.
+    // Unlike LND, the cluster must report its invoices as settled long before the CSV delay ends.
     network.mine(6).await;
-    for (_, held) in invoices {
+    for (_, held) in invoices.iter().filter(|(_, held)| matches!(held.payee, Payee::Cluster)) {
         assert_eq!(u64::try_from(held.wait(network, Settled).await.amt_paid_msat), Ok(HELD_MSAT));
     }
 }

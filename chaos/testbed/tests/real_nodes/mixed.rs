@@ -200,20 +200,20 @@ async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
     assert!(!net.network.mine_until_resolved(0, hash).await);
     net.carol.restart().await;
 
-    net.network.step("the settlement was being signed, so only the operator can tell the outcome");
+    net.network.step("CLN finds no claim");
     let has_result = || async {
         net.mine(10).await;
         let htlc = net.network.clients()[0].invoice(hash).await.ok()??.htlcs.pop()?;
         (htlc.r#final != "open").then_some(htlc)
     };
     let htlc = until("the HTLC has a result", 2 * TIMEOUT, has_result).await.unwrap();
-    assert_eq!(htlc.r#final, "unconfirmed");
-    net.network
-        .muxcli(&format!(
-            "htlc resolve lost --node carol --chan-id {} --htlc-id {}",
-            htlc.chan_id, htlc.htlc_id
-        ))
-        .await;
+    // If CLN signed the settlement before it saw the close, only the operator can tell the outcome.
+    if htlc.r#final == "unconfirmed" {
+        let key = format!("--node carol --chan-id {} --htlc-id {}", htlc.chan_id, htlc.htlc_id);
+        net.network.muxcli(&format!("htlc resolve lost {key}")).await;
+    } else {
+        assert_eq!(htlc.r#final, "failed");
+    }
     assert_eq!(net.network.wait_state(hash, InvoiceState::Partial).await.amount_received_msat, 0);
     net.end().await;
 }

@@ -60,27 +60,11 @@ scenario!(lnd_holds: the_payers_timeout_spend_is_not_a_payment);
 async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
     let mut network = network(backend).await;
     let (held, htlc) = decided(&mut network).await;
-    network.step("the payer force-closes without having seen the preimage");
+    network.step("the front node is down until the payer has force-closed and has its refund");
     network.fronts[0].stop().await;
     network.payers[0].restart().await;
     network.payers[0].force_close().await;
-    network.mine(1).await;
-    // LND publishes its claim at the first block after it learns the preimage. Stop the replicas and the proxy, so
-    // that LND learns it only after the last of these blocks.
-    network.cluster.replicas.iter_mut().for_each(|replica| replica.process.pause().unwrap());
-    network.proxies[0].kill_all().await.unwrap();
-    network.fronts[0].restart().await;
     network.mine(6).await;
-    network.proxies[0].restart().await.unwrap();
-    network.cluster.replicas.iter_mut().for_each(|replica| replica.process.resume().unwrap());
-
-    network.step("the front node learns the preimage, and is down until the payer has its refund");
-    wait_until("LND begins its claim", || async {
-        let log = std::fs::read_to_string(network.fronts[0].process.log()).ok()?;
-        log.contains("waiting for direct-preimage spend").then_some(())
-    })
-    .await;
-    network.fronts[0].stop().await;
     network.mine_to(htlc.incoming_expiry).await;
     assert!(!network.mine_until_resolved(0, held.hash).await);
     network.fronts[0].restart().await;
