@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 import { describe, test } from "node:test";
 import { DESKTOP, PHONE, audit, click, go, run, sees, until, withDemo } from "./support.js";
 
-const HOSTILE = `=1+1<img src=x onerror=alert(1)>"'&amp;`;
+const HOSTILE = `=1+1<img src=x onerror=alert(1)>"'&amp;=2`;
 
 describe("a cluster's console", () => {
   const demo = withDemo();
