@@ -80,7 +80,7 @@ use anyhow::Result;
 use clap::Parser as _;
 use futures::FutureExt as _;
 use mux_testbed::real::NodeError;
-use muxd::cli::TestOverrides;
+use muxd_cli::cli::TestOverrides;
 use std::{ffi::OsString, process::ExitCode};
 
 /// Exit code: this machine lacks a program that the measurement needs.

@@ -8,7 +8,8 @@ use rusqlite::{Connection, OpenFlags};
 use std::io::Read;
 use std::path::Path;
 
-pub(crate) struct AllFormats;
+/// Reads and writes every format that the command lines support.
+pub struct AllFormats;
 
 impl Formats for AllFormats {
     fn recipients(&self, texts: &[String]) -> anyhow::Result<Box<dyn Recipients>> {

@@ -8,8 +8,8 @@ mod server;
 mod otlp_support;
 
 use mux_proto::mux::v1::AddInvoiceRequest;
-use muxd::config::Config;
-use muxd::telemetry::init_logs;
+use muxd_replica::config::Config;
+use muxd_replica::telemetry::init_logs;
 use otlp_support::collect;
 use server::{DEADLINE, Server};
 use tonic::Request;

@@ -30,7 +30,6 @@ pub(crate) use disk::DiskArchive;
 pub use disk::{ArchiveOpenError, DiskArchives};
 pub use events::EventPage;
 pub use keys::{InvoiceOrder, RecordKeys};
-#[doc(hidden)]
 pub use ledger::LedgerView;
 pub use memory::MemoryArchive;
 pub use reading::{FoundInvoice, InvoicePage};
@@ -52,7 +51,6 @@ use std::sync::Arc;
 
 /// Estimates that the free space of the archive's file system does not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ArchiveSpace {
     /// The space of the records that are not written yet.
     pub queued_bytes: u64,
@@ -192,7 +190,6 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the archive cannot be read.
-    #[doc(hidden)]
     fn ledger_page(&self, _number: u64) -> Result<Option<LedgerPage>, ArchiveUnreadable> {
         Err(ArchiveUnreadable("this implementation cannot look up the ledger".into()))
     }

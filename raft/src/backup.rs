@@ -28,8 +28,6 @@ mod tests;
 mod writer;
 
 pub use crate::log_chunk::LogChunk;
-#[doc(hidden)]
-#[doc(hidden)]
 pub use books::OVERLAP_MS;
 pub use books::RecoveredBooks;
 pub use branches::{ABANDONED_BRANCH, Branches, CopyScan};
@@ -42,7 +40,3 @@ pub use restore::{
     restore_new_cluster, restore_new_cluster_with, restore_to_storage,
 };
 pub use writer::BackupFrames;
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::RestoreSummary as Restoration;

@@ -39,10 +39,6 @@ impl Ticker {
     }
 }
 
-/// The former name of [`Ticker`].
-#[deprecated(since = "0.7.0", note = "renamed to `Ticker`")]
-pub type Beat = Ticker;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -119,10 +119,6 @@ impl fmt::Debug for BlockingRunner {
 #[error("{0}")]
 pub struct WorkFailed(String);
 
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::{BlockingRunner as Blocking, BlockingWork as Work};
-
 #[cfg(test)]
 mod tests {
     use super::*;

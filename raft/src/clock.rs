@@ -53,11 +53,3 @@ impl Clock for SystemClock {
         self.started.elapsed()
     }
 }
-
-/// The former name of [`ClockComparison`].
-#[deprecated(since = "0.7.0", note = "renamed to `ClockComparison`")]
-pub type Judgement = ClockComparison;
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::ClockAgreement as Agreement;

@@ -39,7 +39,6 @@ pub trait Consensus: Send + Sync + 'static {
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError>;
 
     /// Passes a [`Consensus::read_barrier`] even while this replica awaits the proxies, to compare the state with them.
-    #[doc(hidden)]
     async fn unconfirmed_read_barrier(&self) -> Result<LogIndex, ProposeError> {
         self.read_barrier().await
     }
@@ -128,7 +127,6 @@ pub trait Consensus: Send + Sync + 'static {
 
     /// Makes a TLS handshake with another member, and returns why it fails if a certificate or a clock is the cause.
     /// Takes at most half a second.
-    #[doc(hidden)]
     async fn test_handshake(&self, _target: ReplicaId) -> Option<HandshakeFailure> {
         None
     }
@@ -183,7 +181,6 @@ pub trait RelayHandler: Send + Sync + 'static {
 
 /// The reason why two replicas refuse each other's certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub enum HandshakeFailure {
     /// The named replica's certificate has expired.
     Expired(ReplicaId),
@@ -292,11 +289,3 @@ impl std::fmt::Display for SoftwareVersion {
         }
     }
 }
-
-/// The former name of [`TakeoverRequests`].
-#[deprecated(since = "0.7.0", note = "renamed to `TakeoverRequests`")]
-pub type Awaited = TakeoverRequests;
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::SoftwareVersion as Program;

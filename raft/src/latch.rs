@@ -16,7 +16,6 @@ pub struct FatalErrorLatch {
 }
 
 impl FatalErrorLatch {
-    #[doc(hidden)]
     #[must_use]
     pub fn new() -> Self {
         Self { reason: Arc::new(watch::channel(None).0), files: Arc::default(), loss: Arc::default() }

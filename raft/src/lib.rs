@@ -40,13 +40,11 @@ mod raft_types;
 pub mod replica;
 mod snapshot;
 pub mod store;
-#[doc(hidden)]
 pub mod suspension;
 #[cfg(feature = "faults")]
 pub mod testing;
 pub mod trace;
 
-#[doc(hidden)]
 pub use mux_machine::invariants;
 pub use mux_machine::{machine, mutant, types};
 pub use mux_raft_io::text_file;

@@ -248,7 +248,3 @@ impl Consensus for LocalConsensus {
         });
     }
 }
-
-/// The former name of [`SimulatedOutcome`].
-#[deprecated(since = "0.7.0", note = "renamed to `SimulatedOutcome`")]
-pub type Weather = SimulatedOutcome;

@@ -100,8 +100,8 @@ impl LogChunk {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let encoded = match self.last_command {
-            Some(last_command) => postcard::to_stdvec(&(self, last_command)),
-            None => postcard::to_stdvec(self),
+            Some(last_command) => postcard::to_vec(&(self, last_command)),
+            None => postcard::to_vec(self),
         };
         encoded.expect("serializing log entries should not fail")
     }

@@ -50,19 +50,3 @@ pub(crate) use transport::{LeaderContact, RaftService};
 
 /// Maximum size of a sent or received message, in bytes. The Raft log limits a batch of entries to 1 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
-
-/// The former name of [`ConnectionLimiter`].
-#[deprecated(since = "0.7.0", note = "renamed to `ConnectionLimiter`")]
-pub type Guests = ConnectionLimiter;
-
-/// The former name of [`InboundConnection`].
-#[deprecated(since = "0.7.0", note = "renamed to `InboundConnection`")]
-pub type Guest = InboundConnection;
-
-/// The former name of [`InboundConnectionInfo`].
-#[deprecated(since = "0.7.0", note = "renamed to `InboundConnectionInfo`")]
-pub type GuestInfo = InboundConnectionInfo;
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::{InFlightCallGuard as Call, InFlightCalls as Calls, PeerNetwork as Net, TrafficClass as Lane};

@@ -72,7 +72,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-#[doc(hidden)]
 pub use suspension_keeper::note_fencing_restore;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -140,7 +139,6 @@ impl Replica {
 
     /// Starts a replica like [`Replica::start_with`], which serves only once its links or another replica confirm its state.
     /// The cluster's feature level does not rise above `level_hold`, and waits for [`Consensus::note_supported`].
-    #[doc(hidden)]
     pub fn start_awaiting_proxies(
         config: ReplicaConfig,
         wiring: ReplicaDependencies,
@@ -196,13 +194,11 @@ impl Replica {
     }
 
     /// Like [`Replica::reload_certificates`], but reads other files.
-    #[doc(hidden)]
     pub fn reload_certificates_from(&self, paths: &TlsPaths) -> Result<bool, String> {
         self.tls.as_ref().map_or(Ok(false), |tls| tls.reload_from(paths).map_err(|error| error.to_string()))
     }
 
     /// Returns the TLS configuration and the connections of the Raft listener, or `None` with a custom network.
-    #[doc(hidden)]
     #[must_use]
     pub fn listener(&self) -> Option<(ServerTls, ConnectionLimiter)> {
         self.tls.as_ref().map(|tls| (tls.server(), tls.inbound.clone()))
@@ -482,15 +478,3 @@ impl Consensus for Replica {
         self.core.leaving.leave();
     }
 }
-
-/// The former name of [`BootstrapPolicy`].
-#[deprecated(since = "0.7.0", note = "renamed to `BootstrapPolicy`")]
-pub type Founding = BootstrapPolicy;
-
-/// The former name of [`BootstrapMarker`].
-#[deprecated(since = "0.7.0", note = "renamed to `BootstrapMarker`")]
-pub type FoundingOrder = BootstrapMarker;
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::{FatalErrorLatch as Latch, ReplicaDependencies as Wiring};

@@ -14,16 +14,3 @@ pub use engine::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreCon
 pub(crate) use engine::{FORMAT_CHECK, OVERWRITE_CHECK};
 #[cfg(any(test, feature = "faults"))]
 pub use inspect::{InspectedEntry, InspectedMark, InspectedVote, written};
-
-/// The former name of [`StoreContents`].
-#[deprecated(since = "0.7.0", note = "renamed to `StoreContents`")]
-pub type Loaded = StoreContents;
-
-/// The former name of [`InspectedEntry`].
-#[cfg(any(test, feature = "faults"))]
-#[deprecated(since = "0.7.0", note = "renamed to `InspectedEntry`")]
-pub type Inspected = InspectedEntry;
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::StoreOwner as Identity;

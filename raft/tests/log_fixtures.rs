@@ -101,14 +101,14 @@ impl FixtureReplayer {
         let envelope = raw.1.as_ref().map(|bytes| {
             let (envelope, rest) = postcard::take_from_bytes::<Envelope>(bytes).unwrap();
             assert!(rest.is_empty(), "entry {}: {} bytes too many", raw.0.index, rest.len());
-            assert_eq!(postcard::to_stdvec(&envelope).unwrap(), *bytes, "the entry's encoding has changed");
+            assert_eq!(postcard::to_vec(&envelope).unwrap(), *bytes, "the entry's encoding has changed");
             envelope
         });
         let applied = self.state.apply(raw.0, envelope.as_ref(), self.archive.as_ref()).unwrap();
         self.records.extend(applied.archived.iter().cloned());
         self.archive.append(applied.archived).unwrap();
         let mut hasher = Sha256::new_with_prefix(self.replies);
-        hasher.update(postcard::to_stdvec(&applied.reply).unwrap());
+        hasher.update(postcard::to_vec(&applied.reply).unwrap());
         self.replies = hasher.finalize().into();
         self.log.push(raw.clone());
     }
@@ -261,14 +261,15 @@ fn commands_of_clients(last_event: u64) -> Vec<Command> {
 
 /// Returns the variant number with which a command is encoded.
 fn kind(command: &Command) -> u8 {
-    postcard::to_stdvec(command).unwrap()[0]
+    postcard::to_vec(command).unwrap()[0]
 }
 
 /// Returns the number of `Command` variants.
 fn kinds() -> u8 {
     // Decode each variant number without fields. Only a number that is not a variant fails with `SerdeDeCustom`.
-    let exists =
-        |kind: &u8| !matches!(postcard::from_bytes::<Command>(&[*kind]), Err(postcard::Error::SerdeDeCustom));
+    let exists = |kind: &u8| {
+        !matches!(postcard::from_bytes::<Command>(&[*kind]), Err(postcard::DeserializerError::Custom(_)))
+    };
     (0..=127).take_while(exists).count().try_into().unwrap()
 }
 
@@ -377,10 +378,8 @@ fn goes_on_alike(old: u16) {
         request_id: None,
         command: Command::raise_feature_level(),
     };
-    let raised = (
-        LogPosition { term: start.term, index: start.index + 1 },
-        Some(postcard::to_stdvec(&raise).unwrap()),
-    );
+    let raised =
+        (LogPosition { term: start.term, index: start.index + 1 }, Some(postcard::to_vec(&raise).unwrap()));
     let rest = write::history().log.into_iter().map(|(at, bytes)| {
         let (term, index) = (at.term + start.term, at.index + start.index + 1);
         (LogPosition { term, index }, bytes)

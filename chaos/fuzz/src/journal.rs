@@ -4,7 +4,7 @@ use mux_raft::backup::LogChunk;
 
 /// Parses the input as both kinds of file and as a chunk of the Raft log, and uses it to damage a valid segment.
 pub fn run(data: &[u8]) {
-    muxd::proxy::check_journal_parsers(data);
+    muxd_proxy::check_journal_parsers(data);
     if let Some(chunk) = LogChunk::decode(data) {
         assert_eq!(
             LogChunk::decode(&chunk.encode()).map(|again| again.first_time_ms()),

@@ -45,7 +45,7 @@ pub const TARGETS: [Target; 12] = [
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     #[test]
     fn no_parser_panics_on_a_mutated_seed_input() {

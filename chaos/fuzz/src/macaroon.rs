@@ -3,8 +3,8 @@
 use axum::body::Body;
 use axum::http::{Request, Response};
 use mux_raft::clock::SystemClock;
-use muxd::keys::{ClusterKeys, ClusterSeed};
-use muxd::macaroon::{Admission, Bakery, Macaroon, Standard};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_replica::macaroon::{Admission, Bakery, Macaroon, Standard};
 use std::sync::{Arc, LazyLock};
 
 use tower::{Layer as _, Service as _, service_fn};

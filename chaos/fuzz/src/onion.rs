@@ -1,8 +1,8 @@
 //! The onion packet and its TLV payload.
 
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
-use muxd::onion::payer::{PayloadBuilder, build_onion};
-use muxd::onion::{Peeled, peel};
+use muxd_lightning::onion::payer::{PayloadBuilder, build_onion};
+use muxd_lightning::onion::{Peeled, peel};
 use secp256k1::{SECP256K1, SecretKey};
 
 const HASH: PaymentHash = PaymentHash([7; 32]);

@@ -1,8 +1,8 @@
 //! The messages that the Core Lightning plugin reads from `lightningd` and from a proxy.
 
 use futures::{StreamExt as _, stream};
-use muxd::cln::frames::{FrameReader, Socket};
-use muxd::cln::plugin::{Sockets, serve};
+use muxd_cln::frames::{FrameReader, Socket};
+use muxd_cln::plugin::{Sockets, serve};
 use serde_json::Value;
 use tokio::io::{AsyncWriteExt as _, DuplexStream, duplex, split};
 

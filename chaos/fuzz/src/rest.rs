@@ -3,7 +3,7 @@
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
-use muxd::rest::{Origins, Rest};
+use muxd_api::rest::{Origins, Rest};
 use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 use tonic::Status;

@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::Result;
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
-use muxd::lnd::PinnedCertificates;
+use muxd_front_node::PinnedCertificates;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::pki_types::ServerName;
 use serde::Serialize;

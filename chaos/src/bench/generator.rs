@@ -11,10 +11,8 @@ use mux_raft::{
     machine::model::{InvoiceKind, InvoiceTerms},
     types::{ApplicationId, Msat},
 };
-use muxd::{
-    keys::{ClusterKeys, ClusterSeed},
-    secrets::{Issuer, KEY_EPOCH},
-};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::secrets::{Issuer, KEY_EPOCH};
 use std::time::Duration;
 
 const INVOICE_EXPIRY: Duration = Duration::from_secs(24 * 3600);

@@ -28,7 +28,7 @@ use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use mux_raft::types::{PaymentHash, Preimage};
 use outcome::{CallEffect, effect};
 use parking_lot::Mutex;
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 use roster::ReplicaList;
 use std::{
     collections::{BTreeMap, BTreeSet},

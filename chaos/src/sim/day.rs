@@ -21,7 +21,7 @@ use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason, LND_I
 use mux_raft::machine::reply::Reply;
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::types::{BlockHeight, LogTimeMs, PaymentHash};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -6,7 +6,7 @@
 //! module's generator on threads that were given a seed.
 
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use std::cell::RefCell;
 
 struct SeededGenerator {

@@ -1,7 +1,7 @@
 //! Seeded randomness. Each purpose has its own stream, so additional draws for one purpose do not affect the others.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use sha2::{Digest as _, Sha256};
 use std::ops::RangeInclusive;
 use std::time::Duration;

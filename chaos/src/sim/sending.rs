@@ -21,7 +21,7 @@ use super::host::HostClock;
 use super::time::SimTime;
 use crate::check::sending::SendHistory;
 use crate::lndsim::payee::ForeignInvoice;
-use muxd::keys::ClusterKeys;
+use muxd_lightning::keys::ClusterKeys;
 use parking_lot::Mutex;
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ pub use kind::FaultKind;
 use mux_raft::machine::CHANNEL_SLOTS_MAX;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::replica::Timing;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 pub use target::{Fault, FaultTarget};

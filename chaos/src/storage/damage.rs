@@ -1,5 +1,5 @@
 use anyhow::Context as _;
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};

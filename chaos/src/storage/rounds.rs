@@ -8,7 +8,7 @@ use crate::provenance::Provenance;
 use anyhow::Context as _;
 use mux_raft::testing::copy_dir;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::Serialize;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;

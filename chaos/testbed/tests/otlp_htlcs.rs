@@ -14,13 +14,13 @@ mod payments;
 
 use lnd::{TIMEOUT, TestLnd, until};
 use mux_raft::local::LocalConsensus;
-use muxd::config::Config;
-use muxd::init::{ClusterPlan, write_cluster};
-use muxd::link::{LinkPhase, Links};
-use muxd::telemetry::init_logs;
+use muxd_replica::config::Config;
+use muxd_replica::init::{ClusterPlan, write_cluster};
+use muxd_replica::link::LinkPhase;
+use muxd_replica::telemetry::init_logs;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
-use payments::{AMOUNT, TIME, TestScreener, hash, htlc};
+use payments::{AMOUNT, TIME, hash, htlc, start_links};
 use std::sync::Arc;
 
 /// The byte that fills the preimage of the two-part payment.
@@ -44,7 +44,7 @@ async fn each_htlc_is_a_span_in_its_payments_trace_from_interception_to_response
     let telemetry = init_logs(&Config::parse(&files.replicas[0].config, &settings).unwrap()).unwrap();
     let lnd = TestLnd::start().await;
     let (config, log) = (lnd.links_config(), Arc::new(LocalConsensus::new(1, TIME)));
-    let links = Links::start(config, log, Arc::new(TestScreener::default()));
+    let links = start_links(config, log);
     until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;
 
     let mut part = htlc(SPLIT);

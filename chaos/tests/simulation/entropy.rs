@@ -1,6 +1,6 @@
 use mux_chaos::sim::entropy;
 use mux_chaos::sim::random::seed_of;
-use rand::TryRngCore as _;
+use rand::TryRng as _;
 use std::hash::BuildHasher as _;
 use std::thread;
 
@@ -37,7 +37,7 @@ fn rand_0_9_uses_the_seeded_entropy() {
     follows_the_seed(|| rand::random::<[u8; 32]>().to_vec());
     follows_the_seed(|| {
         let mut bytes = [0; 32];
-        rand::rngs::OsRng.try_fill_bytes(&mut bytes).unwrap();
+        rand::rngs::SysRng.try_fill_bytes(&mut bytes).unwrap();
         bytes.to_vec()
     });
 }

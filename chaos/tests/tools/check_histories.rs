@@ -7,7 +7,7 @@ use mux_chaos::check::linear::{Call, Model, check};
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::types::PaymentHash;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester as _, LinearizabilityTester};
 

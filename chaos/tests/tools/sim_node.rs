@@ -27,14 +27,12 @@ use mux_raft::{
     replica::{Replica, ReplicaDependencies},
     testing::MemoryEngine,
 };
-use muxd::{
-    NodeWiring,
-    config::{ApiAuth, Config, Security},
-    keys::{ClusterKeys, ClusterSeed},
-    link::LinkPhase,
-    lnd::VerifiedNodes,
-    server::{Node, NodeConfig, Readiness, replica_config},
-};
+use muxd_front_node::VerifiedNodes;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_replica::NodeWiring;
+use muxd_replica::config::{ApiAuth, Config, Security};
+use muxd_replica::link::LinkPhase;
+use muxd_server::server::{Node, NodeConfig, Readiness, replica_config};
 use std::{fmt::Write as _, path::Path, sync::Arc, time::Duration};
 use tempfile::TempDir;
 use tokio::time::timeout;

@@ -8,7 +8,6 @@
 
 mod add_invoice;
 mod addresses;
-#[doc(hidden)]
 pub mod alarms;
 mod applications;
 mod audit_detail;

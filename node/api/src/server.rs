@@ -264,7 +264,6 @@ impl ApiServer {
     }
 
     /// Serves the API like [`ApiServer::start`]. With `client_ca` (PEM), every client needs a certificate from that CA.
-    #[doc(hidden)]
     pub fn start_with(
         api: &ApiRoutes,
         listener: TcpListener,

@@ -499,7 +499,3 @@ fn create_replica_files(args: &AddReplicaArgs) -> anyhow::Result<()> {
     let added = add_replica(&plan).map_err(anyhow::Error::msg)?;
     print(&next_steps_of_added(&added))
 }
-
-// A former type name, kept so that existing users of the Rust API still compile.
-#[doc(hidden)]
-pub use self::TestOverrides as Disguise;

@@ -65,7 +65,6 @@ impl ClnSettings {
 }
 
 /// The options about plugins with which a running CLN was started.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct PluginOptions {
     /// The values of `important-plugin`.

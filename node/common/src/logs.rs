@@ -2,7 +2,6 @@
 
 mod filter;
 mod harmless;
-mod moved;
 mod repeats;
 
 pub use crate::output::AUDIT;

@@ -2,7 +2,6 @@
 //!
 //! Links use the adapter as LND's client. The proxy also uses it in the opposite direction, because it serves LND's API.
 
-pub mod compat;
 #[cfg(test)]
 mod tests;
 
@@ -95,7 +94,11 @@ pub fn resolution_to_lnd(resolution: Resolution) -> ForwardHtlcInterceptResponse
         HtlcAction::Fail(failure) => {
             match failure {
                 Some(Failure::Message(packet)) => answer.failure_message = packet.to_vec().into(),
-                Some(Failure::Code(code)) => answer.set_failure_code(code.lnd()),
+                Some(Failure::Code(code)) => answer.set_failure_code(match code {
+                    FrontNodeCode::InvalidOnionVersion => FailureCode::InvalidOnionVersion,
+                    FrontNodeCode::InvalidOnionHmac => FailureCode::InvalidOnionHmac,
+                    FrontNodeCode::InvalidOnionKey => FailureCode::InvalidOnionKey,
+                }),
                 None => {}
             }
             ResolveHoldForwardAction::Fail

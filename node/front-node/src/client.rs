@@ -205,7 +205,6 @@ impl LndClient {
     }
 
     /// Returns the node's implementation, which is known once [`Self::require_active`] has succeeded.
-    #[doc(hidden)]
     #[must_use]
     pub fn kind(&self) -> NodeKind {
         self.kind.get().copied().unwrap_or_default()
@@ -385,7 +384,6 @@ impl LndClient {
     }
 
     /// Like [`Self::htlc_events`], for a selection of the events.
-    #[doc(hidden)]
     pub async fn htlc_events_of(&self, selection: EventSelection) -> Result<Streaming<HtlcEvent>, LndError> {
         let mut client = RouterClient::new(self.authorized());
         let call = client.subscribe_htlc_events(selection.request(SubscribeHtlcEventsRequest {}));
@@ -406,7 +404,6 @@ impl LndClient {
     }
 
     /// Like [`Self::channel_events`], for a selection of the events.
-    #[doc(hidden)]
     pub async fn channel_events_of(
         &self,
         selection: EventSelection,

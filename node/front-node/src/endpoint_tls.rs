@@ -90,7 +90,6 @@ impl EndpointTls {
 
     /// Returns the common names of the CAs from which an endpoint accepts client certificates. It lists them in a full
     /// handshake, unless it requires no certificate.
-    #[doc(hidden)]
     pub async fn client_ca_names(endpoint: EndpointConfig) -> io::Result<Vec<String>> {
         let (tls, listed) = (Self::new(endpoint), Arc::new(ListedCas::default()));
         let mut config = Arc::unwrap_or_clone(tls.config().await.map_err(io::Error::other)?);

@@ -18,7 +18,6 @@ const GET_INFO_TIMEOUT: Duration = Duration::from_secs(1);
 const PROXY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The binary gRPC header with which `AddFrontNode` warns of an endpoint, once for each.
-#[doc(hidden)]
 pub const ENDPOINT_WARNING: &str = "mux-endpoint-warning-bin";
 
 /// Opens connections to one front node. Later connections resume the TLS sessions of earlier ones.
@@ -95,7 +94,6 @@ impl Dialer {
     /// A standby answers only `GetState`, so its identity and the macaroon remain unchecked.
     ///
     /// Skips the endpoint `in_use`, and a node with one endpoint, which [`Self::attach`] checks.
-    #[doc(hidden)]
     pub async fn faulty_endpoints(&self, in_use: Option<&str>, limit: Duration) -> Vec<(String, String)> {
         let mut checks = Vec::new();
         for (address, listener) in &self.listeners {
@@ -182,13 +180,11 @@ impl Dialer {
         self.cache.forget(&self.config.node);
     }
 
-    #[doc(hidden)]
     pub const fn endpoint_count(&self) -> usize {
         self.listeners.len()
     }
 
     /// Connects to the endpoint at this position, even if its node is not active. Returns `None` if it is known to be no proxy.
-    #[doc(hidden)]
     pub async fn connect_to_proxy(&self, position: usize) -> Result<Option<LndClient>, LndError> {
         let Some((address, listener)) = self.listeners.get(position) else { return Ok(None) };
         let client = self.open(address, &**listener).await?;

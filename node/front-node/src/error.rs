@@ -142,7 +142,6 @@ pub enum Refusal {
 
 /// The part of a front node that is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Outage {
     /// The endpoint, which is a proxy or the node itself, accepts no connection.
     Endpoint,
@@ -223,7 +222,6 @@ impl LndError {
     }
 
     /// Returns what is down, if the error shows it. A timeout does not, because a proxy waits for its node.
-    #[doc(hidden)]
     #[must_use]
     pub fn outage(&self) -> Option<Outage> {
         match self {

@@ -9,11 +9,9 @@ use mux_machine::types::NodePubkey;
 use mux_proto::lnrpc::GetInfoResponse;
 
 /// The text after the version of a Core Lightning node whose plugin cannot read the time of a block.
-#[doc(hidden)]
 pub const OLD_PLUGIN_SUFFIX: &str = " with mux-cln-plugin 0.7.0";
 
 /// Returns whether a Core Lightning node's plugin or proxy is too old to report the time of its last block.
-#[doc(hidden)]
 #[must_use]
 pub fn lacks_block_time(info: &GetInfoResponse) -> bool {
     let has_old_proxy =

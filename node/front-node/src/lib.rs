@@ -42,7 +42,6 @@ mod new_htlcs;
 pub mod permissions;
 mod release;
 mod replay_guard;
-#[doc(hidden)]
 pub mod rescue;
 pub mod stream;
 mod tls;

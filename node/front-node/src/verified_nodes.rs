@@ -82,7 +82,6 @@ impl VerifiedNodes {
     }
 
     /// Returns whether one of the node's endpoints was a proxy when it last responded.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_proxy(&self, front: &FrontNodeConfig) -> bool {
         front.endpoints.iter().any(|endpoint| {

@@ -3,13 +3,11 @@
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod blinding;
-mod compat;
 pub mod htlc;
 pub mod invoice;
 pub mod keys;
 mod mac;
 pub mod onion;
-#[doc(hidden)]
 pub mod polling;
 pub mod screen;
 pub mod secrets;

@@ -16,7 +16,6 @@ mod cipher;
 mod failure;
 mod failure_key;
 pub mod forwarder;
-#[doc(hidden)]
 pub mod message;
 mod packet;
 pub mod payer;

@@ -14,7 +14,7 @@ use lightning_invoice::{
 };
 use mux_machine::machine::sending::ORDER_BYTES_MAX;
 use muxd_common::input::foreign_invoice::{BLINDED_PATH_TAG, ForeignInvoice};
-use rand::RngCore;
+use rand::Rng;
 use secp256k1::{PublicKey, SecretKey};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -99,7 +99,7 @@ pub fn wrap(
     invoice: &BlindedInvoice,
     network: Network,
     description: &str,
-    rng: &mut impl RngCore,
+    rng: &mut impl Rng,
 ) -> Result<String, WrapError> {
     // Without an amount, the wrapper would let its payer choose one.
     if invoice.amount_msat.0 == 0 {
@@ -122,7 +122,7 @@ pub fn wrap(
 
 /// Returns a payment request that has only the blinded paths at these positions, and otherwise the same terms.
 /// Returns the original if that request would be ambiguous.
-pub fn with_paths(invoice: &ForeignInvoice, positions: &[usize], rng: &mut impl RngCore) -> String {
+pub fn with_paths(invoice: &ForeignInvoice, positions: &[usize], rng: &mut impl Rng) -> String {
     let mut raw = RawBolt11Invoice::clone(invoice);
     let mut counter = 0..;
     raw.data.tagged_fields.retain(|field| match field {
@@ -228,7 +228,7 @@ fn encode(path: &PaymentPath) -> Result<Vec<Fe32>, WrapError> {
     Ok(field(BLINDED_PATH_TAG, &bytes.into_iter().bytes_to_fes().collect::<Vec<_>>()))
 }
 
-fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> Option<String> {
+fn sign(raw: RawBolt11Invoice, rng: &mut impl Rng) -> Option<String> {
     let key = loop {
         let mut bytes = [0; 32];
         rng.fill_bytes(&mut bytes);

@@ -14,7 +14,7 @@ use lightning::offers::invoice::Bolt12Invoice;
 use mux_machine::types::Msat;
 use muxd_lightning::keys::Network;
 use muxd_lightning::onion::message::TlvStream;
-use rand::{CryptoRng, Rng as _};
+use rand::{CryptoRng, RngExt as _};
 use secp256k1::SECP256K1;
 
 /// The longest note for the payee.

@@ -5,7 +5,7 @@ use lightning::blinded_path::{self as ldk, Direction, IntroductionNode};
 use lightning::util::ser::{Readable, Writeable as _};
 use muxd_lightning::blinding::{BlindedHop, blind};
 use muxd_lightning::onion::message::TlvStream;
-use rand::{CryptoRng, Rng as _};
+use rand::{CryptoRng, RngExt as _};
 use secp256k1::{PublicKey, SecretKey};
 
 /// TLV types in a hop's encrypted data.

@@ -1,6 +1,6 @@
 //! Starts a successor process, and connects it to its predecessor.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::ffi::OsString;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;

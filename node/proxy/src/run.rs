@@ -148,7 +148,6 @@ impl Proxy {
     }
 
     /// Tells the replicas why the configuration file on disk is invalid. An empty text means that it is valid.
-    #[doc(hidden)]
     pub fn set_config_error(&self, error: &str) {
         self.slot().health.set_config_error(error);
     }

@@ -56,7 +56,6 @@ impl Service {
     }
 
     /// Like [`Self::beside`], with a receipt journal on a simulated disk. Cancelling `stop` counts as a crash.
-    #[doc(hidden)]
     #[must_use]
     pub fn beside_with_journal(
         net: Arc<dyn LndNet>,

@@ -25,7 +25,6 @@ mod seed_command;
 
 pub use check::{FEW_OR_EVEN_REMEDY, few_or_even};
 pub use host::DataDirOwner;
-#[doc(hidden)]
 pub use join_files::DefinitionSources;
 pub use load::CheckedConfig;
 pub use monitoring::Monitoring;

@@ -6,7 +6,6 @@
 
 mod usage;
 
-#[doc(hidden)]
 pub use usage::MarkerUsage;
 
 use anyhow::Context as _;

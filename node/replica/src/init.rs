@@ -21,23 +21,17 @@ mod replacement;
 mod restored_files;
 
 pub use add_replica::{AddReplica, AddedReplica, add_replica, next_steps_of_added};
-#[doc(hidden)]
 pub use join::plan_joins;
-#[doc(hidden)]
 pub use key_directory::KeyDirectory;
 pub use kubernetes::{SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file};
-#[doc(hidden)]
 pub use last_known::LastKnown;
 pub use plan::{API_PORT, ClusterPlan, METRICS_PORT, ReplicaPlan};
-#[doc(hidden)]
 pub use ports::FixedPorts;
 pub use recovery_file::{RECOVERY_FILE, RecoveryFile};
-#[doc(hidden)]
 pub use renewal::{
     ApiIssuer, CertificateConnection, Renewal, RenewalMode, RenewedReplica, api_addresses,
     deliver_credential_keys, renew_certificates, require_replaced_keys, require_retired_raft_keys,
 };
-#[doc(hidden)]
 pub use restored_files::{RestoredChanges, RestoredFiles};
 
 use crate::macaroon::Standard;
@@ -124,7 +118,6 @@ pub fn write_cluster(plan: &ClusterPlan) -> Result<ClusterFiles, InitError> {
 ///
 /// # Errors
 /// As for [`write_cluster`].
-#[doc(hidden)]
 pub fn write_joined_cluster(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<ClusterFiles, InitError> {
     write_files(plan, joins, render::config_with_initial_zone)
 }
@@ -197,7 +190,6 @@ pub fn next_steps(plan: &ClusterPlan, written: &ClusterFiles) -> String {
 }
 
 /// Returns the instructions that `muxd init` prints for a cluster with these join files.
-#[doc(hidden)]
 #[must_use]
 pub fn next_steps_of_joined(plan: &ClusterPlan, written: &ClusterFiles, joins: &[JoinFile]) -> String {
     let Some(first) = written.replicas.first().filter(|_| !joins.is_empty()) else {

@@ -44,7 +44,6 @@ fn hosts_of(pod: &str, statefulset: &str) -> [String; 2] {
 }
 
 /// Starts the calls to the Kubernetes API, if the chart has enabled them. Dropping the handle stops them.
-#[doc(hidden)]
 pub fn spawn(
     zones: Zones,
     record: Option<BootstrapRecord>,
@@ -76,7 +75,6 @@ async fn endpoint_slices(api: &ApiClient, statefulset: &str) -> anyhow::Result<V
 ///
 /// # Errors
 /// If this pod cannot read the EndpointSlices of the headless Service.
-#[doc(hidden)]
 pub async fn ready_pods(statefulset: &str) -> anyhow::Result<usize> {
     let slices = endpoint_slices(&ApiClient::in_pod()?, statefulset).await?;
     count_ready(&slices).with_context(|| format!("the Service {statefulset}-replicas does not exist"))

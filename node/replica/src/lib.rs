@@ -7,14 +7,10 @@
 
 pub mod audit;
 pub mod certificates;
-#[doc(hidden)]
 pub mod clocks;
 pub mod config;
-#[doc(hidden)]
 pub mod credentials;
-#[doc(hidden)]
 pub mod definition;
-#[doc(hidden)]
 pub mod egress_proxy;
 pub mod fault;
 pub mod founding_order;
@@ -28,7 +24,6 @@ pub mod lnurl;
 pub mod macaroon;
 pub mod offers;
 pub mod paid_offers;
-#[doc(hidden)]
 pub mod payout_causes;
 mod rate;
 pub mod rpc;

@@ -23,15 +23,3 @@ pub use addresses::Addresses;
 pub use code::{code_of_address, lnurl_of, url_of_address};
 pub use directory::AddressDirectory;
 pub use endpoints::{InvoiceRequest, IssueError, Issuer, router};
-
-/// The former name of [`InvoiceRequest`].
-#[deprecated(since = "0.7.0", note = "renamed to `InvoiceRequest`")]
-pub type Order = InvoiceRequest;
-
-/// The former name of [`IssueError`].
-#[deprecated(since = "0.7.0", note = "renamed to `IssueError`")]
-pub type NotIssued = IssueError;
-
-/// The former name of [`PayeeConfigError`].
-#[deprecated(since = "0.7.0", note = "renamed to `PayeeConfigError`")]
-pub type NoPayee = PayeeConfigError;

@@ -137,7 +137,6 @@ impl OfferMessenger {
     }
 
     /// Returns the front nodes that the active offers name, including removed ones.
-    #[doc(hidden)]
     pub fn named_nodes(&self) -> Vec<NodePubkey> {
         self.demand.lock().nodes().into_iter().collect()
     }

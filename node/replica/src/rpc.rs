@@ -434,7 +434,6 @@ impl Rpc {
     }
 
     /// Returns whether the RPC reads or changes invoices. Those about outgoing payments always need a quorum.
-    #[doc(hidden)]
     pub fn is_about_invoices(&self) -> bool {
         self.permissions.unwrap_or_default().iter().any(|(entity, _)| *entity == "invoices")
     }
@@ -444,17 +443,14 @@ impl Rpc {
         self.rest.is_some() && self.path.starts_with("/mux.v1.") && self.path != LOGIN
     }
 
-    #[doc(hidden)]
     pub fn is_limited(&self) -> bool {
         self.is_limited
     }
 
-    #[doc(hidden)]
     pub fn is_long_lived(&self) -> bool {
         self.is_long_lived
     }
 
-    #[doc(hidden)]
     pub fn is_large_list(&self) -> bool {
         self.is_large_list
     }

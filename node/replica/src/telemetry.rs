@@ -13,7 +13,6 @@ mod certificates;
 mod otlp;
 mod panic;
 mod process;
-#[doc(hidden)]
 pub mod recent;
 mod sampler;
 mod subscriber;
@@ -30,11 +29,6 @@ pub use subscriber::{Telemetry, init_logs};
 /// Exit code after a fatal error (`EX_SOFTWARE` in sysexits.h).
 pub const EXIT_FATAL: i32 = 70;
 
-// Former names, which released programs may use.
-#[doc(hidden)]
-pub use self::{ExpiryMonitor as Expiries, MetricKind as Kind};
-
-#[doc(hidden)]
 pub fn count_failed_reload() {
     metrics::counter!("mux_reload_failures_total").increment(1);
 }

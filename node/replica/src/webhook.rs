@@ -25,7 +25,6 @@ mod target;
 
 pub use crate::ip_network::{IpRangeParseError, Network};
 pub use allowed::AllowedNetworks;
-#[doc(hidden)]
 pub use allowed::is_refused_destination;
 pub use deliveries::{
     DeadLetteredEvent, Deliveries, DeliveryPolicy, Failure, Progress, Schedule, ScheduledChange,
@@ -51,28 +50,8 @@ pub struct WebhookConfig {
 
 impl WebhookConfig {
     /// Adds these settings to what the configuration defines.
-    #[doc(hidden)]
     #[must_use]
     pub fn add_to(&self, local: LocalDefinition) -> LocalDefinition {
         local.with_webhooks(&self.sender.allowed.0, self.rules.give_up_after, &self.sender.authorities)
     }
 }
-
-/// The former name of [`DeliveryPolicy`].
-#[deprecated(since = "0.7.0", note = "renamed to `DeliveryPolicy`")]
-pub type Rules = DeliveryPolicy;
-
-/// The former name of [`DeadLetteredEvent`].
-#[deprecated(since = "0.7.0", note = "renamed to `DeadLetteredEvent`")]
-pub type GivenUp = DeadLetteredEvent;
-
-/// The former name of [`ResolveError`].
-#[deprecated(since = "0.7.0", note = "renamed to `ResolveError`")]
-pub type NoAddress = ResolveError;
-
-// Former names, which released programs may use.
-#[doc(hidden)]
-pub use self::{
-    AllowedNetworks as Allowed, ConnectionPool as Idle, IpRangeParseError as NoNetwork,
-    WebhookConfig as Setup, WebhookNetwork as Outside, WebhookUrlError as NoTarget,
-};

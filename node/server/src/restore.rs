@@ -15,7 +15,6 @@ mod takeover;
 mod time;
 
 pub use journals::{FileCheck, JournalCopy, JournalSources};
-#[doc(hidden)]
 pub use recovery::{PaymentSink, Recovered, RecoveryOptions};
 
 use crate::server::{NodeConfig, TestOverrides};
@@ -34,7 +33,6 @@ use muxd_replica::credentials::Keyring;
 use muxd_replica::joined::JoinedNet;
 use payment_list::PaymentList;
 use rand::SeedableRng as _;
-use rand::rngs::StdRng;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -98,7 +96,6 @@ pub fn restore_with_copies(
 }
 
 /// Everything that `muxd restore` was given.
-#[doc(hidden)]
 pub struct RestoreRequest<'a> {
     /// The configuration of each member of the new cluster, with its path. The first one's front nodes are read.
     pub replicas: &'a [(PathBuf, Config)],
@@ -114,7 +111,6 @@ pub struct RestoreRequest<'a> {
 }
 
 /// The result of a restore, for the operator.
-#[doc(hidden)]
 pub struct RestoreReport {
     pub text: String,
     pub has_gaps: bool,
@@ -238,7 +234,7 @@ impl RestoreRequest<'_> {
                     let runtime =
                         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
                     let (rng, add) =
-                        (&mut StdRng::from_os_rng(), &mut |one: &_, calendar: &_| list.add(one, calendar));
+                        (&mut rand::make_rng(), &mut |one: &_, calendar: &_| list.add(one, calendar));
                     runtime.map_err(failed)?.block_on(Box::pin(sources.recover(
                         (state, &**archive, Some(dir)),
                         options,

@@ -6,5 +6,5 @@ mod version;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    muxd::cln::plugin::main(version::version())
+    muxd_cln::plugin::main(version::version())
 }

@@ -1,4 +1,4 @@
-//! `muxcli`, the command-line client. See [`muxd::muxcli`].
+//! `muxcli`, the command-line client.
 
 #[path = "../version.rs"]
 mod version;
@@ -6,5 +6,5 @@ mod version;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    muxd::muxcli::main(std::env::args_os().collect(), version::version())
+    muxd_cli::muxcli::main(std::env::args_os().collect(), version::version(), &muxd::AllFormats)
 }

@@ -1,4 +1,4 @@
-//! `muxd` creates clusters and runs replicas. See [`muxd::cli`].
+//! `muxd` creates clusters and runs replicas. Exit codes: 0 success, 64 invalid configuration or command line, 70 fatal error.
 //!
 //! When invoked under the name `muxcli` or `mux-cln-plugin`, it runs that program instead. The container image ships
 //! only this binary, which halves its size.
@@ -6,14 +6,17 @@
 #[path = "../version.rs"]
 mod version;
 
+use muxd::AllFormats;
+use muxd_cli::cli::TestOverrides;
 use std::path::Path;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let called = std::env::args_os().next().unwrap_or_default();
+    let (arguments, version) = (std::env::args_os().collect(), version::version());
     match Path::new(&called).file_name().and_then(|name| name.to_str()) {
-        Some("muxcli") => muxd::muxcli::main(std::env::args_os().collect(), version::version()),
-        Some("mux-cln-plugin") => muxd::cln::plugin::main(version::version()),
-        _ => muxd::cli::main(std::env::args_os(), version::version()),
+        Some("muxcli") => muxd_cli::muxcli::main(arguments, version, &AllFormats),
+        Some("mux-cln-plugin") => muxd_cln::plugin::main(version),
+        _ => muxd_cli::cli::main(arguments, version, TestOverrides::default(), &AllFormats),
     }
 }

@@ -5,9 +5,9 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command as LogCommand;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::replica::{Replica, ReplicaConfig};
-use muxd::config::Config;
-use muxd::init::{ClusterPlan, write_cluster};
-use muxd::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_replica::config::Config;
+use muxd_replica::init::{ClusterPlan, write_cluster};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -290,7 +290,7 @@ fn a_port_in_use_exits_with_64_and_names_the_config_key() {
 /// Builds the Raft configuration that `muxd run` would use.
 fn consensus_of(config: &Config) -> ReplicaConfig {
     let keys = ClusterKeys::derive(&ClusterSeed::load(&config.cluster.seed_file).unwrap());
-    muxd::server::replica_config(config, &keys)
+    muxd_server::server::replica_config(config, &keys)
 }
 
 #[tokio::test(flavor = "multi_thread")]

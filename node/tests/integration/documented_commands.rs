@@ -3,8 +3,10 @@
 
 use crate::commands_support::{CliDefinitions, DocumentedCommand, lines_in};
 use clap::{Command, CommandFactory as _};
-use muxd::init::{AddReplica, ClusterPlan, add_replica, next_steps, next_steps_of_added, write_cluster};
-use muxd::muxcli::Cli;
+use muxd_cli::muxcli::Cli;
+use muxd_replica::init::{
+    AddReplica, ClusterPlan, add_replica, next_steps, next_steps_of_added, write_cluster,
+};
 use std::{
     collections::BTreeMap,
     fs,
@@ -67,7 +69,7 @@ fn commands(of: &Command, before: &str) -> Vec<String> {
 #[test]
 fn every_command_is_in_the_manual() {
     let manual: String = pages().into_values().collect();
-    let muxd = commands(&muxd::cli::definition(), "muxd ");
+    let muxd = commands(&muxd_cli::cli::definition(), "muxd ");
     for command in muxd.iter().chain(&commands(&Cli::command(), "")) {
         assert!(manual.contains(command), "the manual does not mention `{command}`");
     }

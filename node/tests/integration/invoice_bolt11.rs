@@ -3,11 +3,11 @@
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, Currency};
 use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, Preimage};
-use muxd::invoice::{
+use muxd_lightning::invoice::{
     Hint, InvoiceDescription, InvoiceError, InvoiceHash, InvoiceSpec, IssuedInvoice, ParseError, amount_msat,
     create, parse,
 };
-use muxd::keys::{ClusterKeys, ClusterSeed, Network};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed, Network};
 use rand::{SeedableRng as _, rngs::StdRng};
 use secp256k1::{SECP256K1, SecretKey};
 use std::time::Duration;

@@ -17,7 +17,6 @@ mod onion_ldk;
 #[allow(unreachable_pub, reason = "public in its own crate")]
 mod ports;
 mod process_support;
-mod public_api;
 mod screen_htlcs;
 mod security;
 mod structure;

@@ -5,8 +5,10 @@
 mod blinding;
 
 use mux_raft::types::{Msat, PaymentHash};
-use muxd::onion::payer::{OnionError, build_onion, frame, read_failure, shared_secrets};
-use muxd::onion::{FailureKey, FailureMessage, ONION_PACKET_BYTES, PayloadFault, PeelError, forwarder, peel};
+use muxd_lightning::onion::payer::{OnionError, build_onion, frame, read_failure, shared_secrets};
+use muxd_lightning::onion::{
+    FailureKey, FailureMessage, ONION_PACKET_BYTES, PayloadFault, PeelError, forwarder, peel,
+};
 use secp256k1::{PublicKey, SECP256K1, SecretKey};
 use sha2::{Digest as _, Sha256};
 use std::path::Path;

@@ -5,5 +5,4 @@ mod accepted;
 mod amounts;
 mod answers;
 mod onions;
-mod released_api;
 mod world;

@@ -111,7 +111,6 @@ impl ConnectionLimiter {
     }
 
     /// Closes all open connections, including those that are still in their handshake.
-    #[doc(hidden)]
     pub fn close_all(&self) {
         self.open.lock().values().for_each(|calls| calls.control.evict());
     }
@@ -192,7 +191,6 @@ impl InboundConnection {
     }
 
     /// Replaces the listener's idle timeout with a longer one.
-    #[doc(hidden)]
     pub const fn set_idle_timeout(&mut self, silence: Duration) {
         self.silence = silence;
     }
@@ -250,7 +248,6 @@ impl ConnectionControl {
 
 impl InFlightCalls {
     /// Counts the connection towards the share of an authenticated client.
-    #[doc(hidden)]
     pub fn assign_to(&self, client: std::num::NonZeroU32) {
         self.control.client.store(client.get(), Ordering::Relaxed);
     }

@@ -111,10 +111,6 @@ fn utf_16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextEnc
     }
 }
 
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::TextEncodingError as NotText;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,6 +23,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
+/// The log target of failed handshakes, which docs/security.md names.
+const LOG_TARGET: &str = "mux_raft::network::tls_listener";
+
 /// Maximum number of connections that have completed the handshake and wait for the server to take them.
 const READY_MAX: usize = 64;
 
@@ -87,7 +90,6 @@ impl ServerTls {
     }
 
     /// Returns the PEM data of the certificate chain and of the client CA that new connections use.
-    #[doc(hidden)]
     #[must_use]
     pub fn certificates(&self) -> (Vec<u8>, Vec<u8>) {
         let loaded = self.0.read();
@@ -226,8 +228,10 @@ async fn complete_handshake(
                 });
             }
         }
-        Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
-        Err(_) => tracing::debug!("timed out waiting for the TLS handshake and the client's first bytes"),
+        Ok(Err(error)) => tracing::debug!(target: LOG_TARGET, %error, "TLS handshake failed"),
+        Err(_) => {
+            tracing::debug!(target: LOG_TARGET, "timed out waiting for the TLS handshake and the client's first bytes")
+        }
     }
 }
 

@@ -34,7 +34,6 @@ pub fn are_due(records: usize) -> bool {
 }
 
 /// Like `debug_assert!`, but also active in the simulation.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! precondition {
     ($($arguments:tt)+) => {

@@ -6,7 +6,6 @@
 //!
 //! This crate is internal. `mux_raft` re-exports these modules under their stable paths.
 
-#[doc(hidden)]
 pub mod invariants;
 pub mod machine;
 pub mod mutant;

@@ -71,7 +71,6 @@ pub mod history;
 mod index;
 pub mod internal;
 mod invariants;
-#[doc(hidden)]
 pub mod ledger;
 pub mod level;
 mod links;
@@ -87,7 +86,6 @@ mod readers;
 pub mod receipt;
 mod receiving;
 pub mod recovery;
-#[doc(hidden)]
 pub mod refusals;
 pub mod reply;
 mod requests;
@@ -121,11 +119,3 @@ pub use webhooks::{
     DEAD_LETTERS_KEPT, DEAD_LETTERS_PER_ENTRY_MAX, DeadLetter, WEBHOOK_TEXT_BYTES_MAX, WEBHOOK_URL_BYTES_MAX,
     WEBHOOKS_MAX, Webhook,
 };
-
-/// The former name of [`DeliveryCursor`].
-#[deprecated(since = "0.7.0", note = "renamed to `DeliveryCursor`")]
-pub type Told = DeliveryCursor;
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::ApplyOutcome as Applied;

@@ -36,7 +36,6 @@ const SEED_FINGERPRINT_BYTES: usize = 8;
 
 /// Returns whether two cluster ids differ but have the same seed, which means that the name or the network differs.
 #[must_use]
-#[doc(hidden)]
 pub fn differ_in_name_only(one: &[u8], other: &[u8]) -> bool {
     one != other && one.get(..SEED_FINGERPRINT_BYTES) == other.get(..SEED_FINGERPRINT_BYTES)
 }

@@ -13,7 +13,6 @@ const PAGE_ROWS: u64 = ROWS_PER_PAGE as u64;
 /// The ledger of a scope at one moment. A row's *position* is the number of rows before it, of any owner, without the
 /// loose ones. A period is a range of dates. The queries that can fail may block on disk I/O.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct LedgerView<'a> {
     archive: &'a dyn Archive,
     scope: Scope,
@@ -29,7 +28,6 @@ pub struct LedgerView<'a> {
 
 impl<'a> ScopedCell<'a> {
     /// Returns the ledger, if [`State::ledger`](crate::machine::State::ledger) does.
-    #[doc(hidden)]
     #[must_use]
     pub fn ledger(&self) -> Option<LedgerView<'a>> {
         let (cell, scope) = (self.cell, self.scope);

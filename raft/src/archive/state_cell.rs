@@ -55,7 +55,6 @@ impl StateCell {
 
     /// Returns [`State::credential_key`] without waiting for a batch that is being applied. It is never older than a
     /// state that was read before.
-    #[doc(hidden)]
     #[must_use]
     pub fn credential_key(&self) -> KeyPhase {
         *self.credential_key.read()
@@ -69,7 +68,6 @@ impl StateCell {
     }
 
     /// Returns whether the cluster may act on this state.
-    #[doc(hidden)]
     #[must_use]
     pub fn suspension(&self) -> &Suspension {
         &self.suspension
@@ -100,7 +98,6 @@ impl StateCell {
 
     /// Returns the state hash after a recent entry.
     #[cfg(feature = "faults")]
-    #[doc(hidden)]
     pub fn hash_after(&self, index: LogIndex) -> Option<[u8; 32]> {
         self.hashes.after(index)
     }

@@ -37,19 +37,14 @@ pub struct RecoveredBooks {
     /// Whether another restore with gaps has run since the backup.
     pub(super) follows_gaps: bool,
     /// What the restore found at the proxies. Without it, the new cluster has no fence token.
-    #[doc(hidden)]
     pub takeover: Option<Takeover>,
     /// Whether the cluster still writes to the journals, so that one may be ahead of another.
-    #[doc(hidden)]
     pub is_cluster_running: bool,
     /// Whether the backup's generation has had another history.
-    #[doc(hidden)]
     pub branches: Branches,
     /// The pending HTLCs that are all that a proxy's downtime may hide.
-    #[doc(hidden)]
     pub unexplained: BTreeMap<NodePubkey, Vec<PendingHtlc>>,
     /// Whether the state may lack internal payments, which have no receipts. The caller clears it after a complete replay.
-    #[doc(hidden)]
     pub may_lack_internal: bool,
     /// Whether a later generation has refused all earlier invoices.
     pub(super) follows_voiding: bool,

@@ -93,7 +93,7 @@ mod tests {
             let at = LogPosition { term: 1, index };
             let envelope = Envelope { format: 1, time_ms, request_id: None, command: Command::Tick };
             state.apply(at, Some(&envelope), &MemoryArchive::default()).unwrap();
-            let entries = vec![CopiedEntry { at, command: Some(postcard::to_stdvec(&envelope).unwrap()) }];
+            let entries = vec![CopiedEntry { at, command: Some(postcard::to_vec(&envelope).unwrap()) }];
             chunks.push((LogChunk { entries, ..LogChunk::new(&state, &[], None) }, time_ms));
         }
         (state, chunks)

@@ -206,10 +206,7 @@ impl BackupReader<'_> {
     }
 
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, BackupError> {
-        match postcard::take_from_bytes(bytes) {
-            Ok((decoded, [])) => Ok(decoded),
-            Ok(_) | Err(_) => Err(self.undecodable()),
-        }
+        postcard::from_bytes_exact(bytes).map_err(|_| self.undecodable())
     }
 
     fn undecodable(&self) -> BackupError {

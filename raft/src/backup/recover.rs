@@ -13,7 +13,7 @@ use crate::machine::recovery::{InvoiceNumbers, NUMBERS_PER_MS, RestoreGap, Resto
 use crate::machine::{NewRecord, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{ApplicationId, LogTimeMs, Msat, PaymentHash};
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 use std::collections::BTreeSet;
 use std::num::NonZeroU8;
 

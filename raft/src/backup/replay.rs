@@ -271,7 +271,7 @@ mod tests {
             let next = Some(AttemptRequest { node, tag, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 });
             let command = Command::Sending(Box::new(SendingCommand::EndAttempt { hash, tag, outcome, next }));
             let envelope = Envelope { format: command.level(), time_ms: 0, request_id: None, command };
-            let command = Some(postcard::to_stdvec(&envelope).unwrap());
+            let command = Some(postcard::to_vec(&envelope).unwrap());
             let entries = vec![CopiedEntry { at: LogPosition { term: 1, index: 5 }, command }];
             let chunk = LogChunk {
                 generation,

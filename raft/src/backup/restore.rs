@@ -104,7 +104,6 @@ pub fn restore_new_cluster_with(
 type Storage<'a> = (&'a dyn OpenEngine, &'a dyn OpenArchive);
 
 /// Restores like [`restore_new_cluster_with`], to a disk that may be simulated.
-#[doc(hidden)]
 pub fn restore_to_storage(
     plan: &RestorePlan,
     storage: Storage<'_>,
@@ -115,7 +114,6 @@ pub fn restore_to_storage(
 }
 
 /// A backup that has been read to its end once.
-#[doc(hidden)]
 pub struct VerifiedBackup<'a> {
     source: &'a dyn BackupSource,
     pub summary: BackupSummary,
@@ -133,7 +131,6 @@ impl<'a> VerifiedBackup<'a> {
 
 /// A replica that starts with the restored state, like the one in the [`RestorePlan`].
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct RestoredMember {
     pub replica: ReplicaId,
     pub address: String,
@@ -143,7 +140,6 @@ pub struct RestoredMember {
 type SharedConversion<'a> = dyn FnMut(&mut State, &Arc<dyn Archive>, &Path) -> Result<u64, RestoreError> + 'a;
 
 /// Restores like [`restore_to_storage`], into the plan's replica and the `others`, which all become voters.
-#[doc(hidden)]
 pub fn restore_members(
     (plan, others): (&RestorePlan, &[RestoredMember]),
     backup: &VerifiedBackup<'_>,

@@ -40,7 +40,7 @@ impl ScratchDatabase {
     }
 
     pub(super) fn put(&self, map: Map, key: &[u8], value: &impl Serialize) -> Result<(), RestoreError> {
-        let bytes = postcard::to_stdvec(value).map_err(failed)?;
+        let bytes = postcard::to_vec(value).map_err(failed)?;
         let mut table = self.transaction.open_table(map).map_err(failed)?;
         table.insert(key, bytes.as_slice()).map(drop).map_err(failed)
     }

@@ -143,7 +143,7 @@ fn beside(log: &LocalConsensus, archive: Arc<dyn Archive>) -> StateCell {
     let state = log.state().read(State::clone);
     let record = |number| {
         let (record, hash_after) = log.state().archive().record(number).unwrap();
-        NewRecord { number, bytes: postcard::to_stdvec(&record).unwrap(), hash_after, record }
+        NewRecord { number, bytes: postcard::to_vec(&record).unwrap(), hash_after, record }
     };
     archive.append((0..state.archive_tip().next).map(record).collect()).unwrap();
     archive.sync(state.archive_tip().next).unwrap();

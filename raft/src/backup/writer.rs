@@ -48,7 +48,7 @@ impl BackupFrames {
         };
         let body = state.encode_snapshot();
         let mut waiting = VecDeque::from([MAGIC.to_vec()]);
-        let bytes = postcard::to_stdvec(&header).expect("serializing the backup header should not fail");
+        let bytes = postcard::to_vec(&header).expect("serializing the backup header should not fail");
         waiting.push_back(frame(HEADER, &bytes));
         waiting.extend(body.chunks(STATE_PIECE_BYTES).map(|piece| frame(STATE, piece)));
         let state_bytes = u64::try_from(body.len()).unwrap_or(u64::MAX);
@@ -67,7 +67,7 @@ impl BackupFrames {
         let first = self.next_record;
         self.next_record = first.saturating_add(u64::try_from(records.len()).unwrap_or(u64::MAX));
         let bytes =
-            postcard::to_stdvec(&RecordsFrame { first, records }).expect("encoding records should not fail");
+            postcard::to_vec(&RecordsFrame { first, records }).expect("encoding records should not fail");
         Ok(frame(RECORDS, &bytes))
     }
 
@@ -76,7 +76,7 @@ impl BackupFrames {
         let tip = &self.header.archive;
         let records = tip.next.saturating_sub(tip.first);
         let end = EndFrame { state_bytes: self.state_bytes, records, hash: tip.hash };
-        frame(END, &postcard::to_stdvec(&end).expect("serializing the end frame should not fail"))
+        frame(END, &postcard::to_vec(&end).expect("serializing the end frame should not fail"))
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn encode(entry: &Entry) -> Result<Bytes, CodecError> {
         EntryPayload::Normal(command) => (COMMAND, command.bytes().clone()),
         EntryPayload::Membership(membership) => {
             let stored = StoredMembers::from(membership);
-            let bytes = postcard::to_stdvec(&stored).map_err(|_| CodecError::Malformed("membership"))?;
+            let bytes = postcard::to_vec(&stored).map_err(|_| CodecError::Malformed("membership"))?;
             (MEMBERSHIP, Bytes::from(bytes))
         }
     };
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn trailing_bytes_make_a_command_malformed() {
-        let mut bytes = postcard::to_stdvec(&tick(COMMAND_FORMAT)).unwrap();
+        let mut bytes = postcard::to_vec(&tick(COMMAND_FORMAT)).unwrap();
         bytes.push(0);
         let command = LoggedCommand::from_bytes(bytes.into());
         assert_eq!(command.decode(), Err(CodecError::Malformed("command")));

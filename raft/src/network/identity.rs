@@ -4,8 +4,8 @@ use crate::mutant::{Mutant, planted};
 use crate::types::{ReplicaId, StoreId};
 use mux_proto::mux::raft::v1 as pb;
 use parking_lot::Mutex;
-use rand::TryRngCore as _;
-use rand::rngs::OsRng;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,9 +87,9 @@ impl StoreIdRegistry {
         own: StoreId,
         cell: Arc<StateCell>,
         latch: FatalErrorLatch,
-    ) -> Result<Self, rand::rand_core::OsError> {
+    ) -> Result<Self, rand::rngs::SysError> {
         let mut run = [0; 16];
-        OsRng.try_fill_bytes(&mut run)?;
+        SysRng.try_fill_bytes(&mut run)?;
         let introduced = AtomicBool::new(false);
         let (nameless, seats, runs) = (AtomicBool::new(false), Mutex::default(), Mutex::default());
         let inner = RegistryState { id, seat, nameless, seats, own, run, cell, latch, introduced, runs };

@@ -18,7 +18,7 @@ pub(crate) struct LoggedCommand {
 impl LoggedCommand {
     /// Encodes a command that is about to be proposed.
     pub(crate) fn new(envelope: Envelope) -> Result<Self, CodecError> {
-        let bytes = postcard::to_stdvec(&envelope).map_err(|_| CodecError::Malformed("command"))?;
+        let bytes = postcard::to_vec(&envelope).map_err(|_| CodecError::Malformed("command"))?;
         Ok(Self { bytes: bytes.into(), decoded: Some(Arc::new(envelope)) })
     }
 
@@ -40,10 +40,7 @@ impl LoggedCommand {
         if format > COMMAND_FORMAT {
             return Err(CodecError::Format(format));
         }
-        match postcard::take_from_bytes::<Envelope>(&self.bytes) {
-            Ok((envelope, [])) => Ok(Arc::new(envelope)),
-            Ok(_) | Err(_) => Err(CodecError::Malformed("command")),
-        }
+        postcard::from_bytes_exact(&self.bytes).map(Arc::new).map_err(|_| CodecError::Malformed("command"))
     }
 }
 

@@ -60,7 +60,7 @@ impl LeaderGateway for LeaderGatewayService {
             trace_step!(context, replica = source, term, index, "committed a proposal of another replica");
         }
         let outcome = match attempt {
-            ProposalOutcome::Committed(committed) => match postcard::to_stdvec(&committed.reply) {
+            ProposalOutcome::Committed(committed) => match postcard::to_vec(&committed.reply) {
                 Ok(reply) => Outcome::Committed(pb::propose_response::Committed {
                     index: committed.at.index,
                     term: committed.at.term,

@@ -83,8 +83,8 @@ impl Drop for PendingProposal {
 pub(crate) fn encode_request(
     command: &Command,
     request_id: Option<RequestId>,
-) -> Result<Bytes, postcard::Error> {
-    postcard::to_stdvec(&(command.level(), request_id, command)).map(Bytes::from)
+) -> Result<Bytes, impl std::error::Error + use<>> {
+    postcard::to_vec(&(command.level(), request_id, command)).map(Bytes::from)
 }
 
 /// Decodes the output of [`encode_request`]. Returns `None` for an unknown format or invalid data.
@@ -93,10 +93,7 @@ pub(crate) fn decode_request(bytes: &[u8]) -> Option<(Option<RequestId>, Command
     if format > COMMAND_FORMAT {
         return None;
     }
-    match postcard::take_from_bytes::<(Option<RequestId>, Command)>(rest) {
-        Ok((request, [])) => Some(request),
-        Ok(_) | Err(_) => None,
-    }
+    postcard::from_bytes_exact(rest).ok()
 }
 
 /// Commits commands to the Raft log, on this replica or through the leader.
@@ -386,7 +383,7 @@ mod tests {
         let request_id = Some(RequestId([3; 16]));
         let bytes = encode_request(&Command::Tick, request_id).unwrap();
         assert_eq!(decode_request(&bytes), Some((request_id, Command::Tick)));
-        let later = postcard::to_stdvec(&(COMMAND_FORMAT + 1, request_id, Command::Tick)).unwrap();
+        let later = postcard::to_vec(&(COMMAND_FORMAT + 1, request_id, Command::Tick)).unwrap();
         assert_eq!(decode_request(&later), None);
         assert_eq!(decode_request(&[bytes.as_ref(), &[0]].concat()), None);
     }

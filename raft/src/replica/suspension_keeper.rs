@@ -131,7 +131,7 @@ async fn follow(local: &LocalReplica, peer: &PeerStatus) {
 /// Returns what this replica tells its peers.
 pub(super) fn own_history(local: &LocalReplica) -> pb::History {
     let own = local.cell.suspension().get();
-    let head = postcard::to_stdvec(&local.cell.read(State::head)).unwrap_or_default().into();
+    let head = postcard::to_vec(&local.cell.read(State::head)).unwrap_or_default().into();
     pb::History { suspension: Some(own.to_pb()), serves: !own.awaits_proxies, head }
 }
 

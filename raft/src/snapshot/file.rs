@@ -99,7 +99,7 @@ impl SnapshotFile {
         };
         let failed = |source| SnapshotError::Io { path: path.to_path_buf(), source };
         let mut bytes =
-            postcard::to_stdvec(&(header, digests)).map_err(|error| failed(io::Error::other(error)))?;
+            postcard::to_vec(&(header, digests)).map_err(|error| failed(io::Error::other(error)))?;
         seal(&mut bytes);
         let length = u32::try_from(bytes.len()).map_err(|error| failed(io::Error::other(error)))?;
         let write = || -> io::Result<()> {

@@ -11,8 +11,8 @@ use super::engine::{
 };
 use crate::codec;
 use crate::types::{LogIndex, ReplicaId, differ_in_name_only};
-use rand::TryRngCore as _;
-use rand::rngs::OsRng;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -283,7 +283,7 @@ fn new_identity(tree: &sled::Tree, owner: StoreOwner) -> Result<Identity, Engine
         return Err(EngineError::Damaged("the store has entries but no identity".into()));
     }
     let mut store_id = [0; 16];
-    OsRng.try_fill_bytes(&mut store_id).map_err(failed("generating the store id"))?;
+    SysRng.try_fill_bytes(&mut store_id).map_err(failed("generating the store id"))?;
     Ok(Identity { format: FORMAT_SLED, owner, store_id })
 }
 

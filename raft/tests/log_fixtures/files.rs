@@ -89,7 +89,7 @@ pub(crate) fn pack(dir: &Path, into: &Path) {
         }
     }
     files.sort();
-    fs::write(into, postcard::to_stdvec(&files).unwrap()).unwrap();
+    fs::write(into, postcard::to_vec(&files).unwrap()).unwrap();
 }
 
 /// Recreates a directory from a file written by [`pack`].

@@ -35,7 +35,7 @@ fn voided(state: &State) -> Vec<Event> {
 pub(crate) fn write(dir: &Path, machine: FixtureReplayer) {
     let ((state, events), restored) = (files(dir), restored(machine));
     std::fs::write(state, restored.encode_snapshot()).unwrap();
-    std::fs::write(events, postcard::to_stdvec(&ArchiveRecord::Events(voided(&restored))).unwrap()).unwrap();
+    std::fs::write(events, postcard::to_vec(&ArchiveRecord::Events(voided(&restored))).unwrap()).unwrap();
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn the_state_and_events_of_a_restore_that_voids_invoices_match_the_fixtures() {
         let record: ArchiveRecord = postcard::from_bytes(&bytes).unwrap();
         assert!(!voided(&read).is_empty() && record == ArchiveRecord::Events(voided(&read)), "level {level}");
         assert!(
-            postcard::to_stdvec(&record).unwrap() == bytes,
+            postcard::to_vec(&record).unwrap() == bytes,
             "level {level}: the archive's hash would differ"
         );
     }

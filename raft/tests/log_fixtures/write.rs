@@ -313,7 +313,7 @@ fn append(machine: &mut FixtureReplayer, outside: &ScenarioGenerator, command: O
         at,
         command.map(|command| {
             let (format, time_ms) = (command.level(), outside.time_ms);
-            postcard::to_stdvec(&Envelope { format, time_ms, request_id, command }).unwrap()
+            postcard::to_vec(&Envelope { format, time_ms, request_id, command }).unwrap()
         }),
     );
     machine.apply(&raw);

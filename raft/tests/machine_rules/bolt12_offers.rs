@@ -69,7 +69,7 @@ fn the_largest_offer_fits_the_log_store_and_invalid_ones_are_refused() {
         assert!(matches!(world.try_manage(command), Reply::Rejected(Rejection::Invalid(_))));
     }
     let largest = sized(DESCRIPTION_BYTES_MAX, PATHS_MAX, ENCODED_BYTES_MAX);
-    assert!(postcard::to_stdvec(&largest).unwrap().len() + 200 < 7_000);
+    assert!(postcard::to_vec(&largest).unwrap().len() + 200 < 7_000);
     world.manage(largest);
 }
 

@@ -27,7 +27,7 @@ fn three_htlcs(feature_level: u16) -> Command {
 fn paying_an_offer(feature_level: u16) -> MachineHarness {
     let mut world = MachineHarness::auto(1).at_level(feature_level);
     world.manage(put_offer(0, 1));
-    let logged = postcard::to_stdvec(&three_htlcs(feature_level)).unwrap();
+    let logged = postcard::to_vec(&three_htlcs(feature_level)).unwrap();
     world.run(postcard::from_bytes(&logged).unwrap());
     world
 }
@@ -75,7 +75,7 @@ fn a_receipt_has_an_extension_only_from_level_13_on() {
         let receipt = paying_an_offer(feature_level).state.receipt(&hash(2)).unwrap();
         let record = JournalRecord::Receipt(Box::new(receipt));
         let bytes = record.encode();
-        assert_eq!(bytes == postcard::to_stdvec(&record).unwrap(), feature_level == level::OFFERS);
+        assert_eq!(bytes == postcard::to_vec(&record).unwrap(), feature_level == level::OFFERS);
         assert_eq!(JournalRecord::decode(&[bytes.as_slice(), &[0]].concat()), None);
         assert_eq!(JournalRecord::decode(&bytes), Some(record));
     }
@@ -88,7 +88,7 @@ fn an_archived_invoice_keeps_the_encoding_of_its_level_when_retention_moves_it()
         world.end(1, 2, FinalOutcome::Settled);
         let (bytes, record, extension) = stored(&world).remove(0);
         let is_old = feature_level == level::OFFERS;
-        assert_eq!(bytes == postcard::to_stdvec(&record).unwrap(), is_old);
+        assert_eq!(bytes == postcard::to_vec(&record).unwrap(), is_old);
         assert_eq!(extension.offer_payment, (!is_old).then(|| offer_payment(1)));
 
         let mut world = world.at_level(level::EXTENSIONS);
@@ -120,7 +120,7 @@ fn an_archived_payment_has_its_owner_in_the_extension_only_from_level_13_on() {
         world.run(Command::Sending(Box::new(SendingCommand::Start { payment, follows: 0, attempt })));
         let (bytes, record, extension) = stored(&world).remove(0);
         let is_old = feature_level == level::APPLICATIONS;
-        assert_eq!(bytes == postcard::to_stdvec(&record).unwrap(), is_old);
+        assert_eq!(bytes == postcard::to_vec(&record).unwrap(), is_old);
         assert_eq!(extension.owner, (!is_old).then(|| app(1)));
         assert!(matches!(record, ArchiveRecord::Payment(payment) if payment.owner() == Some(app(1))));
     }

@@ -77,6 +77,6 @@ fn the_largest_entry_with_custom_records_fits_the_log_store() {
         auto_fail_height: height,
         ..part(1, u64::MAX, u64::MAX, u64::MAX)
     };
-    let bytes = postcard::to_stdvec(&vec![largest; HTLCS_PER_ENTRY_MAX]).unwrap().len();
+    let bytes = postcard::to_vec(&vec![largest; HTLCS_PER_ENTRY_MAX]).unwrap().len();
     assert!(bytes + RECORD_BYTES_PER_ENTRY_MAX + 200 < 7_000, "{bytes}");
 }

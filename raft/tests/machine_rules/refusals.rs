@@ -99,5 +99,5 @@ fn a_report_with_the_most_refusals_fits_into_an_entry() {
     let largest = RefusedHtlc { chan_id: u64::MAX, htlc_id: u64::MAX, incoming_expiry: u32::MAX };
     let command = report(1, vec![largest; REFUSALS_PER_ENTRY_MAX]);
     assert_eq!(command.level(), level::REFUSALS);
-    assert!(postcard::to_stdvec(&command).unwrap().len() < 3_500, "half is left for the inactive channels");
+    assert!(postcard::to_vec(&command).unwrap().len() < 3_500, "half is left for the inactive channels");
 }

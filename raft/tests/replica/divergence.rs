@@ -44,7 +44,7 @@ fn alter(cluster: &Cluster, id: u64, hash: PaymentHash, change: impl FnOnce(&mut
         let sound = state.invoice(&hash).unwrap().clone();
         let mut other = sound.clone();
         change(&mut other);
-        replace(state, &postcard::to_stdvec(&sound).unwrap(), &postcard::to_stdvec(&other).unwrap());
+        replace(state, &postcard::to_vec(&sound).unwrap(), &postcard::to_vec(&other).unwrap());
         assert!(*state.invoice(&hash).unwrap() == other && other != sound);
     });
 }

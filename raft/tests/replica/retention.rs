@@ -5,7 +5,7 @@ use mux_raft::replica::{Replica, SnapshotConfig};
 use mux_raft::testing::{NEVER_MS, add_invoice, hash};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -7,7 +7,7 @@ use muxd_firewall::rules::Rules;
 use muxd_firewall::{Decision, Firewall, ForwardRequest, IncomingHtlc, Outcome, Resolved};
 use muxd_lightning::htlc::HtlcId;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 

@@ -5,7 +5,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::{SliceRandom as _, index};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const ROUTING_NODES: usize = 20;
 

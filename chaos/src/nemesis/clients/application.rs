@@ -3,7 +3,7 @@
 
 use super::{ClientContext, InvoiceAction};
 use mux_raft::types::PaymentHash;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
 

@@ -10,7 +10,7 @@ use crate::{
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, add_invoice_request::What};
 use mux_raft::types::PaymentHash;
 use parking_lot::Mutex;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 

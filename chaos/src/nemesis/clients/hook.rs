@@ -2,7 +2,7 @@
 
 use super::roster::ReplicaList;
 use crate::receiver::{DeliveryFault, Receiver};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 
 /// Percentages of deliveries that the receiver rejects (`BUSY`) and delays (`SLOW`).

@@ -8,7 +8,7 @@ use crate::{
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::NodePubkey;
 use parking_lot::Mutex;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::mpsc, task::JoinSet};
 

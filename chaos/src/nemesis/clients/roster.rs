@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, ReplicaClient};
 use parking_lot::RwLock;
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 use std::sync::Arc;
 
 /// The replica list that all clients share. It includes replicas that are down.

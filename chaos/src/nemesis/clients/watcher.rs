@@ -9,7 +9,7 @@ use crate::{
 use mux_proto::mux::v1::{EventKind, SubscribeEventsResponse};
 use mux_raft::types::PaymentHash;
 use parking_lot::Mutex;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;

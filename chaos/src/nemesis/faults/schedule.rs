@@ -1,7 +1,7 @@
 //! Derives the order and timing of faults from the seed.
 
 use super::{Fault, FaultKind, FaultScope};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use std::time::Duration;
 
 /// Range of the delay between the starts of two faults, in milliseconds.

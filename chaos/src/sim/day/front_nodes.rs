@@ -5,7 +5,7 @@ use mux_raft::machine::command::{ChainTip, Command};
 use mux_raft::machine::model::{FrontNodePolicy, HEIGHT_FRESH_MS};
 use mux_raft::machine::reply::{Rejection, Reply};
 use mux_raft::types::{BlockHeight, LogTimeMs, NodePubkey, ReplicaId, SessionId};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::ops::RangeInclusive;
 

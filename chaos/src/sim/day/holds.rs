@@ -4,7 +4,7 @@ use mux_raft::machine::command::{Command, FinalOutcome, HtlcFinal, NewInvoice, P
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms, Verdict};
 use mux_raft::machine::reply::{HtlcReply, Reply};
 use mux_raft::types::{BlockHeight, CircuitKey, Msat, PaymentHash, PaymentSecret, Preimage};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::ops::RangeInclusive;
 
 /// The probability of a new payment in each step.

@@ -10,7 +10,7 @@ use mux_raft::machine::parts::Part;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::replica::FatalErrorLatch;
 use mux_raft::types::{ApplicationId, CircuitKey, PaymentHash};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::ops::{Range, RangeInclusive};
 use std::path::Path;

@@ -3,7 +3,7 @@ use crate::sim::random;
 use mux_raft::store::{Change, Engine, EngineError, OpenEngine, StoreContents, StoreOwner};
 use mux_raft::testing::LogContents;
 use mux_raft::types::StoreId;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::path::Path;
 use std::time::Duration;

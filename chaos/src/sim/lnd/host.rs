@@ -11,7 +11,7 @@ use crate::sim::trace::TraceColumn;
 use mux_proto::lndsim::v1::{OpenChannelRequest, SetFlagsRequest, SetHeightRequest};
 use mux_raft::clock::Clock as _;
 use mux_raft::types::NodePubkey;
-use muxd::proxy::MemoryJournalDisk;
+use muxd_proxy::MemoryJournalDisk;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -3,7 +3,7 @@ use crate::sim::net::{ChannelSettings, KeepAlive, NetEndpoint, SimChannel};
 use crate::sim::sending::SendRequestHold;
 use async_trait::async_trait;
 use mux_raft::network::PeerChannel;
-use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
+use muxd_front_node::{EndpointConfig, LndError, LndListener, LndNet};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};

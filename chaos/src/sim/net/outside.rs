@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use muxd::webhook::{ByteStream, WebhookNetwork};
+use muxd_replica::webhook::{ByteStream, WebhookNetwork};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -3,7 +3,7 @@ use crate::cluster::ReplicaClient;
 use crate::ledger::PaymentOutcome;
 use crate::nemesis::clients::invoice_request;
 use crate::payer::{FrontPeer, Payer, PaymentPlan, RetryPolicy};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::future::Future;
 use std::sync::Arc;

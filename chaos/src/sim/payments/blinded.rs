@@ -12,10 +12,10 @@ use mux_raft::machine::model::{FrontNodePolicy, Invoice};
 use mux_raft::machine::offers::{NOTE_BYTES_MAX, OfferId, OfferPayment};
 use mux_raft::machine::recovery::RestoreMark;
 use mux_raft::types::{NodePubkey, PaymentHash};
-use muxd::keys::ClusterKeys;
 use muxd_lightning::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec, Issuer, create_blinded};
+use muxd_lightning::keys::ClusterKeys;
 use parking_lot::Mutex;
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 use secp256k1::SecretKey;
 use std::{collections::BTreeMap, num::NonZeroU8, sync::Arc};
 

@@ -12,7 +12,7 @@ use crate::sim::lnd::FORWARD_CHANNEL;
 use crate::sim::random;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;

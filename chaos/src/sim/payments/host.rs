@@ -12,7 +12,7 @@ use crate::sim::random;
 use crate::sim::time::SimTime;
 use mux_proto::mux::v1::Settings;
 use mux_raft::network::PeerChannel;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::Duration;

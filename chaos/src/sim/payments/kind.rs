@@ -1,6 +1,6 @@
 use crate::payer::PaymentDefect;
 use crate::sim::swarm::PaymentMix;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 /// A kind of simulated payment.

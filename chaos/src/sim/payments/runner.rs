@@ -9,7 +9,7 @@ use crate::sim::lnd;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState, add_invoice_request::What};
 use mux_raft::types::PaymentHash;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;

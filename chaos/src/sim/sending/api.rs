@@ -4,7 +4,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use http::HeaderValue;
-use muxd::macaroon::{AdminToken, METADATA_KEY};
+use muxd_replica::macaroon::{AdminToken, METADATA_KEY};
 use tonic::service::Routes;
 
 /// The header with a send call's index in the history.

@@ -21,10 +21,10 @@ use mux_proto::mux::v1::{
 use mux_raft::machine::recovery::{MAY_LACK_INTERNAL, RestoreGap};
 use mux_raft::network::PeerChannel;
 use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
-use muxd::macaroon::{Bakery, Macaroon};
+use muxd_replica::macaroon::{Bakery, Macaroon};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::sync::Arc;

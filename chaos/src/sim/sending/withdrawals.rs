@@ -7,10 +7,10 @@ use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::{BudgetLimits, SetBudgetRequest};
 use mux_raft::network::PeerChannel;
 use mux_raft::types::PaymentHash;
-use muxd::macaroon::Bakery;
+use muxd_replica::macaroon::Bakery;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 

@@ -1,5 +1,5 @@
 use super::FaultKind;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::fmt;
@@ -116,6 +116,6 @@ pub(super) fn draw(rng: &mut StdRng, has_proxies: bool) -> Vec<(Fault, u64)> {
         Fault::all_at_once().partition(|fault| fault.target == FaultTarget::AllProxies);
     // Few runs have proxies, so each of them gets a fault of its proxies.
     let of_proxies = of_proxies.choose(rng).filter(|_| has_proxies);
-    let chosen = of_proxies.into_iter().chain(others.choose_multiple(rng, FAULTS_PER_RUN));
+    let chosen = of_proxies.into_iter().chain(others.sample(rng, FAULTS_PER_RUN));
     chosen.take(FAULTS_PER_RUN).map(|fault| (*fault, rng.random_range(6_000..=20_000))).collect()
 }

@@ -8,7 +8,7 @@ use crate::sim::lnd::{LndHost, RunningLnd};
 use crate::sim::{coverage::Condition, time::SimTime};
 use mux_proto::lndsim::v1::{SetChainViewRequest, SetFlagsRequest, StopChainBackendRequest};
 use mux_raft::types::BlockHeight;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use crate::lndsim::core::Command;
 use crate::sim::{coverage::Condition, lnd::LndHost, random, swarm::RunConfig, time::SimTime};
 use mux_proto::lndsim::v1::{FailHtlcRequest, HtlcEntry, SetHeightRequest, Stage};
 use mux_raft::types::LogIndex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::ops::RangeInclusive;
 use std::time::Duration;

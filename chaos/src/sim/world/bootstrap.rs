@@ -3,7 +3,7 @@
 
 use super::{environment::Environment, supervisor::Supervisor};
 use crate::sim::{coverage::Condition, random, swarm::FaultKind, time::SimTime};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// How long after the other initial members the late one starts, in milliseconds. The range covers both sides of the
 /// three seconds for which the others wait for it.

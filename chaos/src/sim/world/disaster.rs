@@ -38,7 +38,7 @@ use mux_raft::machine::recovery::RestoreGap;
 use mux_raft::types::ReplicaId;
 use old_cluster::OldCluster;
 use operator::Backup;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use shop::MerchantWorkload;
 use std::fmt::Arguments;

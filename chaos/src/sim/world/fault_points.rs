@@ -1,10 +1,10 @@
-//! Crashes at fault points: named places in the replica's code ([`mux_raft::fault`], [`muxd::fault`]).
+//! Crashes at fault points: named places in the replica's code ([`mux_raft::fault`], [`muxd_replica::fault`]).
 
 use super::{replica_host::ReplicaHost, supervisor::Supervisor};
 use crate::sim::coverage::{Condition, CoverageLevel};
 use crate::sim::{disk::UnsyncedWrites, host::CrashKind, time::SimTime};
 use mux_raft::fault;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ pub(super) struct FaultPointCrash {
 
 /// Returns every fault point that a simulated replica can reach.
 fn reachable() -> impl Iterator<Item = &'static str> {
-    let all = fault::POINTS.iter().chain(&muxd::fault::POINTS).map(|(name, _)| *name);
+    let all = fault::POINTS.iter().chain(&muxd_replica::fault::POINTS).map(|(name, _)| *name);
     all.filter(|name| !OF_A_DISK.contains(name))
 }
 

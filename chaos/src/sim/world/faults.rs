@@ -6,7 +6,7 @@ use crate::sim::disk::{DiskHealth, DiskLatency};
 use crate::sim::host::{CrashKind, HostId};
 use crate::sim::swarm::{FaultKind, FaultTarget};
 use crate::sim::{coverage::Condition, random, time::SimTime};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use std::collections::BTreeMap;

@@ -13,7 +13,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::machine::level::CLIENTS;
 use mux_raft::machine::model::InvoiceState;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use mux_proto::lndsim::v1::HtlcEntry;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::{GetFirewallRulesRequest, GetFirewallStatusRequest};
 use mux_raft::network::PeerChannel;
-use muxd::keys::is_virtual_scid;
+use muxd_lightning::keys::is_virtual_scid;
 use std::time::Duration;
 use tonic::{Request, Status};
 

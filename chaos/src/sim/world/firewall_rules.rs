@@ -7,7 +7,7 @@ use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::{
     FirewallLimit, FirewallMode, FirewallRules, FirewallScope, FirewallSettings, UpdateFirewallRulesRequest,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 const MODES: [FirewallMode; 8] = [

@@ -11,7 +11,7 @@ use crate::sim::coverage::Condition;
 use mux_proto::lndsim::v1::{
     ChannelRef, HtlcEntry, SetStageLimitRequest, Stage, set_downstream_request::Behaviour,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Starts holding the outgoing HTLCs of a node, and schedules the remaining steps.
 pub(super) fn hold_forwards(env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {

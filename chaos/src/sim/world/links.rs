@@ -3,7 +3,7 @@
 use super::environment::Environment;
 use crate::sim::coverage::Condition;
 use mux_raft::types::{NodePubkey, ReplicaId};
-use muxd::link::LinkPhase;
+use muxd_replica::link::LinkPhase;
 use std::collections::BTreeMap;
 
 /// The last observed owner of each node's link.

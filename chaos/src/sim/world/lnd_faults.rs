@@ -16,7 +16,7 @@ use mux_proto::lndsim::v1::{
     force_close_request::Commitment, restart_request::Phase, set_downstream_request::Behaviour,
 };
 use mux_raft::types::PaymentHash;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use mux_raft::machine::{Command, Rejection, Reply, RequestId, State};
 use mux_raft::replica::Replica;
 use mux_raft::types::{LogIndex, LogTimeMs, Msat, PaymentHash};
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::types::{ReplicaId, StoreId};
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

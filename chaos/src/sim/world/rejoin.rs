@@ -9,7 +9,7 @@ use crate::sim::{coverage::Condition, host::CrashKind};
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
 use mux_raft::machine::level::SEATS;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Part of the stop reason of a replica that exits to restart under a new ID.
 const BEGINS_ANEW: &str = "this replica comes back as replica ";

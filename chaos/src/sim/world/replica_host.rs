@@ -13,11 +13,11 @@ use mux_raft::replica::{
 };
 use mux_raft::testing::copy_dir;
 use mux_raft::types::{LogIndex, ReplicaId, StoreId};
-use muxd::NodeWiring;
-use muxd::link::Links;
-use muxd::lnd::VerifiedNodes;
-use muxd::server::{Node, Readiness};
-use muxd::webhook::{self, AllowedNetworks, DeliveryPolicy, IpRangeParseError, Sender};
+use muxd_front_node::VerifiedNodes;
+use muxd_replica::NodeWiring;
+use muxd_replica::link::Links;
+use muxd_replica::webhook::{self, AllowedNetworks, DeliveryPolicy, IpRangeParseError, Sender};
+use muxd_server::server::{Node, Readiness};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

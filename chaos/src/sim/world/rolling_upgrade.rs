@@ -4,7 +4,7 @@
 use super::{replica_host::ReplicaHost, supervisor::Supervisor};
 use crate::sim::{coverage::Condition, host::CrashKind, swarm::FaultKind};
 use mux_raft::machine::command::COMMAND_FORMAT;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Upgrades a random replica that has the old version.
 pub(super) fn upgrade_one(supervisor: &mut Supervisor<'_>) -> bool {

@@ -8,7 +8,7 @@ use crate::sim::sending::OwnPayments;
 use crate::sim::{coverage::Condition, host::CrashKind, random, sending::SendingWorkload};
 use mux_proto::lndsim::v1::SetPayingRequest;
 use mux_raft::machine::State;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 /// Disturbs the payments of this node for a while. Half of the time it disturbs all nodes, because the cluster

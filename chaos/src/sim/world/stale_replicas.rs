@@ -9,7 +9,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;
 use mux_raft::types::{LogIndex, PaymentHash};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use super::{lnd_faults::LndFaultStep, replica_host::ReplicaHost};
 use crate::lndsim::core::Command;
 use crate::sim::{coverage::Condition, lnd::RunningLnd};
 use mux_proto::lndsim::v1::{ChannelEntry, HtlcEntry, OpenChannelRequest, Stage, channel_entry::Status};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeSet;
 
 /// Blocks are mined all at once until this many remain before the earliest HTLC expiry. At that height, the cluster

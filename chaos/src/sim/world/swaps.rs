@@ -21,7 +21,7 @@ use crate::sim::{coverage::Condition, host::CrashKind, lnd::LndHost, random};
 use mux_proto::lndsim::v1::{Power, RestartRequest, SetChainViewRequest};
 use mux_raft::machine::{State, level};
 use mux_raft::types::{BlockHeight, Preimage};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@
 use super::{environment::Environment, health::ClusterHealth};
 use crate::sim::{coverage::Condition, host::HostId, time::SimTime};
 use mux_raft::types::NodePubkey;
-use muxd::link::LinkPhase;
+use muxd_replica::link::LinkPhase;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use mux_proto::lndsim::v1::{
     ChannelRef, CutStreamsRequest, Power, RestartRequest, SetHeightRequest, SetStageLimitRequest, Stage,
     cut_streams_request::Mode, restart_request::Phase,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 use tonic::{Code, Status};

@@ -5,7 +5,7 @@ use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, GetStatusRespons
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::types::NodePubkey;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;

@@ -12,7 +12,7 @@ use mux_proto::{
     mux::v1::{AddInvoiceRequest, AddInvoiceResponse, add_invoice_request::What},
 };
 use mux_raft::types::{NodePubkey, PaymentHash};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 use tonic::Code;
 

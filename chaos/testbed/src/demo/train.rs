@@ -15,7 +15,7 @@ use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, ListInvoicesRequest};
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::types::Preimage;
 use muxd_common::output;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{process::ExitCode, sync::Arc, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. It is the sum of three waits: a
 /// link polls LND after 2 s of silence, waits 5 s for the response, and the cluster treats a link owner as connected
-/// for 3 s after its last contact (`SESSION_FRESH_MS` in `muxd::link`).
+/// for 3 s after its last contact (`SESSION_FRESH_MS` in `muxd_replica::link`).
 const RESOLUTION_DELAY_MAX_MS: u64 = 10_000;
 
 /// Maximum delay in milliseconds between a settle decision and its SETTLE reaching LND. Allows for the longest fault

@@ -113,7 +113,7 @@ impl ForeignInvoice {
     #[must_use]
     pub fn encode(&self) -> String {
         let key = SecretKey::from_slice(&SECRET_KEY).expect("the constant should be a valid key");
-        let behaviors = postcard::to_stdvec(&(self.behavior, &self.by_node));
+        let behaviors = postcard::to_vec(&(self.behavior, &self.by_node));
         let builder = InvoiceBuilder::new(Currency::Regtest)
             .description("simulated receiver".to_owned())
             .payment_hash(sha256::Hash::from_byte_array(self.hash().0))

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::ledger::{ExpectedOutcome, PartOutcome, PaymentId, PaymentOutcome, PaymentSpec};
 use mux_raft::types::{PaymentHash, Preimage};
-use rand::RngCore as _;
+use rand::Rng as _;
 use tokio::time::Instant;
 
 const ONION_LEN: usize = 1366;

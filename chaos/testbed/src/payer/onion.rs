@@ -298,7 +298,7 @@ mod tests {
         },
         util::ser::Writeable as _,
     };
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
     use secp256k1::ecdh::SharedSecret;
 
     fn key(byte: u8) -> (SecretKey, NodePubkey) {

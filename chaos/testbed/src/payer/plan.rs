@@ -8,7 +8,7 @@ use super::{
 use crate::ledger::{ExpectedOutcome, PaymentSpec};
 use mux_raft::types::{NodePubkey, PaymentHash, PaymentSecret};
 use muxd_lightning::blinding::BlindedInvoice;
-use rand::{Rng as _, RngCore};
+use rand::{Rng, RngExt as _};
 use secp256k1::SecretKey;
 use std::time::Duration;
 
@@ -258,7 +258,7 @@ pub(super) struct PaymentParams {
 }
 
 /// Splits an amount into at most `parts` random non-zero pieces.
-fn split(total: u64, parts: usize, rng: &mut impl RngCore) -> Vec<u64> {
+fn split(total: u64, parts: usize, rng: &mut impl Rng) -> Vec<u64> {
     let parts = (parts as u64).clamp(1, total.max(1));
     let mut left = total;
     let mut pieces = Vec::new();

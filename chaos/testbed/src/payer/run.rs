@@ -9,7 +9,7 @@ use super::{
 };
 use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PaymentId, PaymentOutcome};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::{
     collections::BTreeMap,
     sync::{

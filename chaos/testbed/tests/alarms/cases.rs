@@ -2,7 +2,7 @@
 
 use crate::case::Case;
 use crate::entry::Entry;
-use muxd::api::alarms::{Severity, catalogue};
+use muxd_api::handlers::alarms::{Severity, catalogue};
 
 /// A row's name and its function.
 type Row = (&'static str, fn() -> Case);

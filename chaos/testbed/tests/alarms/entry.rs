@@ -1,7 +1,7 @@
 //! What the catalogue promises for an alarm.
 
 use crate::observer::Surface;
-use muxd::api::alarms::{self, Area, Severity, Source};
+use muxd_api::handlers::alarms::{self, Area, Severity, Source};
 use std::time::Duration;
 
 /// An alert whose `for` is longer only has to be pending.

@@ -10,7 +10,7 @@ use mux_raft::types::Preimage;
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::core::{Command, Reply};
 use mux_testbed::lndsim::{Config, RunningNode, Server};
-use muxd::cln::backend::ClnNet;
+use muxd_cln::backend::ClnNet;
 use muxd_front_node::stream::{Stream, StreamItem};
 use muxd_front_node::{DeliveryOrder, guarded_resume};
 use muxd_front_node::{EndpointConfig, LndClient, LndError, LndNet, LocalLnd, Refusal, TlsNet, listing};

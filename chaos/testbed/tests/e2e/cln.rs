@@ -7,7 +7,7 @@ use mux_raft::types::Preimage;
 use mux_testbed::cluster::{fetch, until};
 use mux_testbed::ledger::{ExpectedOutcome, PaymentOutcome};
 use mux_testbed::payer::PaymentPlan;
-use muxd::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 
 const CLN: usize = BOB;
 

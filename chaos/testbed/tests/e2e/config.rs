@@ -9,7 +9,7 @@ use mux_testbed::{
     ledger::{ExpectedOutcome, PartOutcome},
     payer::{MPP_TIMEOUT, PaymentPlan, RetryPolicy},
 };
-use muxd::muxcli::{self, Cli, Failure};
+use muxd_cli::muxcli::{self, Cli, Failure};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     os::unix::fs::symlink,
@@ -393,7 +393,7 @@ async fn cli(world: &TestCluster, arguments: &[&str]) -> Result<(), Failure> {
     let files = [world.cluster.tls_cert.to_str().unwrap(), world.cluster.macaroon.to_str().unwrap()];
     let target = ["muxcli", "--rpc", &rpc, "--tls-cert", files[0], "--macaroon", files[1]];
     let cli = Cli::try_parse_from([&target[..], arguments].concat()).unwrap();
-    Box::pin(muxcli::run(cli)).await
+    Box::pin(muxcli::run(cli, &muxd::AllFormats)).await
 }
 
 /// Waits until `fits` accepts the front node's status on every replica (`None` if the node is not listed).

@@ -13,7 +13,7 @@ use mux_testbed::{
     ledger::ExpectedOutcome,
     payer::{INCORRECT_DETAILS, PaymentPlan},
 };
-use muxd::macaroon::Standard;
+use muxd_replica::macaroon::Standard;
 use std::collections::BTreeSet;
 use tonic::{Code, Streaming};
 

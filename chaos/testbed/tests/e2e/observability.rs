@@ -14,7 +14,7 @@ use mux_testbed::{
     ledger::ExpectedOutcome,
     payer::{PaymentDefect, PaymentPlan},
 };
-use muxd::telemetry::{CATALOGUE, MetricKind};
+use muxd_replica::telemetry::{CATALOGUE, MetricKind};
 use opentelemetry_proto::tonic::{
     common::v1::{KeyValue, any_value::Value},
     trace::v1::Span,

@@ -2,7 +2,7 @@
 
 use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments, wait_until};
 use mux_testbed::cluster::fetch;
-use muxd::keys::is_virtual_scid;
+use muxd_lightning::keys::is_virtual_scid;
 
 /// Number of payments that must complete to show that the cluster is making progress.
 const SOME: usize = 3;

@@ -5,10 +5,10 @@ use mux_proto::mux::v1::BudgetLimits;
 use mux_testbed::ledger::PaymentOutcome;
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use mux_testbed::payer::PaymentPlan;
-use muxd::NodeWiring;
-use muxd::config::Config;
-use muxd::init::{ClusterPlan, write_cluster};
-use muxd::lnd::EndpointConfig;
+use muxd_front_node::EndpointConfig;
+use muxd_replica::NodeWiring;
+use muxd_replica::config::Config;
+use muxd_replica::init::{ClusterPlan, write_cluster};
 use std::fs;
 use tower::ServiceExt as _;
 

@@ -24,7 +24,7 @@ use mux_testbed::{
     cluster::{ClusterOptions, ReplicaClient},
     lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice, PayeeBehavior, RouteResult},
 };
-use muxd::macaroon::Standard;
+use muxd_replica::macaroon::Standard;
 use std::path::PathBuf;
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};

@@ -2,7 +2,7 @@
 
 use super::{Backend, Peer, TIMEOUT, chain::Chain, free_ports, wait_until};
 use mux_testbed::cluster::{Executable, Process, until};
-use muxd::cln::frames::{FrameReader, frame};
+use muxd_cln::frames::{FrameReader, frame};
 use serde_json::{Value, json};
 use std::{
     ffi::OsString,

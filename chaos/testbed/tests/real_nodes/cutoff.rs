@@ -9,7 +9,7 @@ use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::mux::v1::{GetSendingStatusRequest, GetSendingStatusResponse};
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_testbed::cluster::until;
-use muxd::macaroon::{Macaroon, expiry_caveat};
+use muxd_replica::macaroon::{Macaroon, expiry_caveat};
 use prost::Message as _;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};

@@ -8,7 +8,7 @@ use super::hub::HubNetwork;
 use super::jammer::{Attack, Jammer};
 use clap::Parser as _;
 use futures::{StreamExt as _, stream};
-use muxd::muxcli::{self, Cli};
+use muxd_cli::muxcli::{self, Cli};
 use serde_json::json;
 use std::path::Path;
 
@@ -255,6 +255,6 @@ async fn import(net: &HubNetwork, database: &Path) {
     let config = net.network.cluster.replicas[0].dir.join("muxd.toml");
     let line =
         ["muxcli", "--config", config.to_str().unwrap(), "firewall", "import", database.to_str().unwrap()];
-    muxcli::run(Cli::try_parse_from(line).unwrap()).await.unwrap();
+    muxcli::run(Cli::try_parse_from(line).unwrap(), &muxd::AllFormats).await.unwrap();
     net.wait_status(|status| status["revision"].as_u64() > before).await;
 }

@@ -372,7 +372,8 @@ impl Network {
     /// Returns a client that calls a replica as if it were an LND node.
     pub fn replica_as_lnd(&self, at: usize) -> rpc::Client {
         let mut client = rpc::Client::new(self.cluster.replicas[at].grpc, &self.cluster.tls_cert);
-        let macaroon = std::fs::read(self.cluster.lnd_macaroon(muxd::macaroon::Standard::Admin)).unwrap();
+        let macaroon =
+            std::fs::read(self.cluster.lnd_macaroon(muxd_replica::macaroon::Standard::Admin)).unwrap();
         client.macaroon = Some(hex::encode(macaroon).parse().unwrap());
         client
     }

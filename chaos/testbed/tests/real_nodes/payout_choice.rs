@@ -4,7 +4,7 @@ use super::payouts::{Order, PayingSetup, Payouts, SEND, TRACK, bake_paying, paym
 use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc, wait_until};
 use mux_proto::lnrpc;
 use mux_proto::routerrpc::SendPaymentRequest;
-use muxd::input::payment_request::parse_foreign_invoice;
+use muxd_common::input::payment_request::parse_foreign_invoice;
 use muxd_front_node::TAG_RECORD;
 use secp256k1::{SECP256K1, SecretKey};
 use serde_json::Value;

@@ -6,10 +6,10 @@ use mux_proto::lnrpc::{self, ListPaymentsRequest, ListPaymentsResponse, Payment}
 use mux_proto::mux::v1::{Budget, BudgetLimits, SetBudgetRequest};
 use mux_proto::routerrpc::{SendPaymentRequest, TrackPaymentRequest};
 use mux_testbed::cluster::{CommandOutput, until};
-use muxd::config::Config;
-use muxd::input::payment_request::parse_foreign_invoice;
-use muxd::keys::{ClusterKeys, ClusterSeed};
-use muxd::macaroon::{Bakery, Macaroon};
+use muxd_common::input::payment_request::parse_foreign_invoice;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_replica::config::Config;
+use muxd_replica::macaroon::{Bakery, Macaroon};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use mux_testbed::{
     cluster::until,
     lndsim::{Config, RunningNode, Server, core::Command, payee::ForeignInvoice},
 };
-use muxd::macaroon::Macaroon;
+use muxd_replica::macaroon::Macaroon;
 use std::time::Duration;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_stream::StreamExt as _;

@@ -25,9 +25,9 @@ use mux_proto::routerrpc::{
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_testbed::cluster::fetch;
 use mux_testbed::lndsim::{Config, RunningNode, Server};
-use muxd::NodeWiring;
-use muxd::lnd::{Dialer, EndpointConfig, FrontNodeConfig, LndError, Refusal, VerifiedNodes};
-use muxd::proxy::{Proxy, ProxyConfig};
+use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, Refusal, VerifiedNodes};
+use muxd_proxy::{Proxy, ProxyConfig};
+use muxd_replica::NodeWiring;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::mpsc;

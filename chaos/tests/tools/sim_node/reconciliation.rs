@@ -12,8 +12,8 @@ use mux_proto::routerrpc::{SendPaymentRequest, TrackPaymentRequest, router_clien
 use mux_raft::backup::{BackupFrames, BackupLabel};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::types::Scope;
-use muxd::config::{PayingNode, Security};
-use muxd::macaroon::{Bakery, METADATA_KEY, Macaroon};
+use muxd_replica::config::{PayingNode, Security};
+use muxd_replica::macaroon::{Bakery, METADATA_KEY, Macaroon};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status, Streaming};

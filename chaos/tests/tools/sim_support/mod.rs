@@ -6,7 +6,7 @@
 use async_trait::async_trait;
 use mux_chaos::lndsim::ConnId;
 use mux_raft::{network::PeerChannel, testing::MemoryNetwork, types::ReplicaId};
-use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
+use muxd_front_node::{EndpointConfig, LndError, LndListener, LndNet};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,

@@ -107,17 +107,14 @@ pub struct Context {
 }
 
 /// The state that the calls of all scopes share.
-#[doc(hidden)]
 pub struct SharedContext {
     pub(super) config: ApiConfig,
     pub(super) consensus: Arc<dyn Consensus>,
     /// The keys from the seed alone. Credentials need those of [`Context::valid_keys`].
     pub(super) keys: Arc<ClusterKeys>,
-    #[doc(hidden)]
     pub keyring: Arc<Keyring>,
     pub(crate) revocations: Arc<Revocations>,
     pub(super) addresses: Arc<AddressDirectory>,
-    #[doc(hidden)]
     pub definition: Arc<Definition>,
     pub(super) links: LinkView,
     pub(super) wiring: NodeWiring,
@@ -128,27 +125,19 @@ pub struct SharedContext {
     /// Sends drain requests to the task that shuts this replica down. Unset if only the API runs.
     pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
     /// Becomes true when this process has released its ports and its data directory. Unset before a shutdown.
-    #[doc(hidden)]
     pub released: OnceLock<watch::Receiver<bool>>,
     /// The replicas' zones. Unset if only the API runs.
-    #[doc(hidden)]
     pub zones: OnceLock<Zones>,
     /// The links themselves. Unset if only the API runs.
-    #[doc(hidden)]
     pub running_links: OnceLock<Links>,
     /// Unset if only the API runs.
-    #[doc(hidden)]
     pub certificates: OnceLock<Arc<CertificateInstaller>>,
     /// The readings of the front nodes' clocks. Unset if only the API runs.
-    #[doc(hidden)]
     pub clocks: OnceLock<Arc<FrontNodeClocks>>,
     /// The macaroons of `muxcli front-node join`. Unset without a data directory.
-    #[doc(hidden)]
     pub joined: OnceLock<Arc<JoinedMacaroons>>,
     /// The failures of the webhook dispatcher. Unset if only the API runs.
-    #[doc(hidden)]
     pub webhook_failures: OnceLock<LatestFailures>,
-    #[doc(hidden)]
     pub sender: Arc<Sender>,
     /// Unset if only the API runs.
     pub(super) offers: OnceLock<Arc<OfferMessenger>>,
@@ -209,7 +198,6 @@ impl Context {
     }
 
     /// Creates the context like [`Self::new`], with the definition that the other components share.
-    #[doc(hidden)]
     pub fn with_definition(
         config: ApiConfig,
         definition: Arc<Definition>,
@@ -344,7 +332,6 @@ impl Context {
     }
 
     /// Returns the consensus handle, for the middleware in front of the services.
-    #[doc(hidden)]
     pub fn consensus(&self) -> Arc<dyn Consensus> {
         Arc::clone(&self.consensus)
     }

@@ -216,7 +216,6 @@ impl Context {
     }
 
     /// Updates the gauge of a missing credential key, and returns whether it is missing.
-    #[doc(hidden)]
     pub fn record_missing_key(&self) -> bool {
         let is_missing = self.valid_keys().is_err();
         metrics::gauge!("mux_credential_key_missing").set(f64::from(u8::from(is_missing)));

@@ -19,7 +19,6 @@ const TIMEOUT_SECS: RangeInclusive<u32> = 5..=3_600;
 const TIMEOUT_SECS_DEFAULT: u32 = 30;
 
 /// The header of a `Drain` response from a replica that has released its ports and its data directory.
-#[doc(hidden)]
 pub const REPLICA_STOPPED: &str = "mux-replica-stopped";
 
 /// A drain request, sent to the task that shuts this replica down.

@@ -323,7 +323,6 @@ impl Context {
     }
 
     /// Updates the gauge of the guarantees that do not hold.
-    #[doc(hidden)]
     pub fn record_guarantees(&self) {
         let disabled = self.disabled_guarantees();
         for (cause, label) in CAUSES {

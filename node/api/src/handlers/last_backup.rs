@@ -59,7 +59,6 @@ impl BackupRecord {
 
 impl Context {
     /// Keeps the time of the last backup in this directory.
-    #[doc(hidden)]
     pub fn keep_backup_time_in(&self, dir: &Path) {
         self.backup_record.get_or_init(|| BackupRecord::open(dir, self.wiring.clock.wall_ms()));
     }

@@ -83,7 +83,6 @@ pub(crate) fn refuse_if_suspended(context: &Context, path: &str) -> Option<Statu
 
 impl Context {
     /// Records in the Raft log which CAs have issued this replica's certificates, unless it knows them.
-    #[doc(hidden)]
     pub async fn note_issuers(&self) {
         let Some(issuers) = self.certificates.get().map(|installer| installer.issuers()) else { return };
         let is_due = self.read_cluster(|state| {

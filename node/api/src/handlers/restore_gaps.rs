@@ -12,7 +12,6 @@ use muxd_replica::link::Links;
 use tonic::{Request, Response};
 
 /// Describes a gap in one line.
-#[doc(hidden)]
 pub fn describe_gap(gap: &RestoreGap) -> String {
     let node = if gap.node.is_some() { gap.alias.as_str() } else { "any front node" };
     format!("{node}, {} to {}: {}", format_ms(gap.from_ms), format_ms(gap.to_ms), gap.cause)
@@ -83,7 +82,6 @@ impl Context {
     }
 
     /// Updates the gauges of the gaps that no operator has accepted, and of the fenced nodes.
-    #[doc(hidden)]
     pub fn record_restore_gaps(&self) {
         metrics::gauge!("mux_restore_gaps")
             .set(self.read_cluster(|state| state.unaccepted_gaps().len() + state.awaited_proxies().len())

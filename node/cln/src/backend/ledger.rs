@@ -119,7 +119,7 @@ impl Ledger {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![FORMAT]).expect("the ledger should be serializable")
+        postcard::to_vec(&(FORMAT, self)).expect("the ledger should be serializable")
     }
 
     pub(super) const fn revision(&self) -> LedgerRevision {

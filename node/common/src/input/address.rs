@@ -43,10 +43,6 @@ pub struct AddressError {
     pub was_taken: bool,
 }
 
-/// The former name of [`AddressError`].
-#[deprecated(since = "0.7.0", note = "renamed to `AddressError`")]
-pub type NoAddress = AddressError;
-
 impl AddressError {
     fn new(wrong: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { wrong: wrong.into(), remedy: remedy.into(), was_taken: false }

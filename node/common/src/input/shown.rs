@@ -60,7 +60,6 @@ fn needs_escape(c: char) -> bool {
 
 /// Returns whether `c` is an invisible formatting character. Zero-width joiners and non-joiners are excluded, because
 /// some scripts and emoji need them.
-#[doc(hidden)]
 #[must_use]
 pub fn is_invisible(c: char) -> bool {
     matches!(c,

@@ -1,7 +1,6 @@
-//! Builds the log filter from `log.filter` or `RUST_LOG`. Tolerates typos and old module paths, which would otherwise
-//! hide alarms.
+//! Builds the log filter from `log.filter` or `RUST_LOG`. Tolerates typos, which would otherwise hide alarms.
 
-use super::{AUDIT, moved};
+use super::AUDIT;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -43,29 +42,10 @@ pub(super) fn build(text: &str) -> anyhow::Result<EnvFilter> {
     check_filter(text)?;
     let directives = ParsedFilter::of(text).directives;
     let mut filter = EnvFilter::try_new(directives.join(",")).map_err(anyhow::Error::msg)?;
-    // Translate old module paths to the current ones. The most specific directive comes last, so that it wins if two
-    // directives map to the same current path.
-    let mut originals: Vec<&String> = directives.iter().collect();
-    originals.sort_by_key(|directive| (target(directive).matches("::").count(), target(directive).len()));
-    // A directive for a whole crate does not override one that names a crate which was split from it.
-    let is_named = |old: &str, new: &str| {
-        !old.contains("::")
-            && directives
-                .iter()
-                .map(|other| target(other))
-                .any(|other| new.starts_with(other) && !old.starts_with(other))
-    };
-    let translated = originals.into_iter().flat_map(|directive| {
-        let (old, rest) = directive.split_at(target(directive).len());
-        moved::current_targets(old)
-            .into_iter()
-            .filter(move |new| !is_named(old, new))
-            .map(move |new| format!("{new}{rest}"))
-    });
     // Only a directive for the audit log itself, or `off`, disables the audit log.
     let sets_audit = |directive: &String| target(directive) == AUDIT || directive.eq_ignore_ascii_case("off");
     let audit = (!directives.iter().any(sets_audit)).then(|| format!("{AUDIT}=info"));
-    for directive in translated.chain(NEVER_BELOW_INFO.map(str::to_owned)).chain(audit) {
+    for directive in NEVER_BELOW_INFO.map(str::to_owned).into_iter().chain(audit) {
         filter = filter.add_directive(directive.parse().map_err(anyhow::Error::msg)?);
     }
     Ok(filter)
@@ -151,14 +131,14 @@ mod tests {
             ("info,openraft=warn", "info,openraft=warn", ""),
             ("", "", ""),
             ("off", "off", ""),
-            ("WARN, muxd::link=debug", "WARN,muxd::link=debug", ""),
+            ("WARN, muxd_replica::link=debug", "WARN,muxd_replica::link=debug", ""),
             ("warn,muxd_replica::link", "warn,muxd_replica::link", ""),
             ("mux=debug", "mux=debug", ""),
             ("inof", "info", "the log level is info"),
             ("inof,openraft=warn", "openraft=warn,info", "\"inof\" is neither"),
             ("warn,loud", "warn", "\"loud\" is neither a level nor a module: it is ignored"),
             ("openraft=debug", "openraft=debug,muxd=error,mux_raft=error", ""),
-            ("muxd::lnik=debug", "muxd::lnik=debug,muxd=error,mux_raft=error", ""),
+            ("muxd_replica::lnik=debug", "muxd_replica::lnik=debug,muxd=error,mux_raft=error", ""),
             ("muxd=info", "muxd=info,mux_raft=error", ""),
         ] {
             assert_eq!(ParsedFilter::of(typed).directives.join(","), applied, "{typed}");
@@ -179,29 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_earlier_releases_match_the_moved_modules() {
-        assert!(is_enabled!("muxd=debug", "muxd_proxy::run", Level::DEBUG));
-        assert!(is_enabled!("warn,muxd::proxy=debug", "muxd_proxy::run", Level::DEBUG));
-        assert!(is_enabled!("warn,muxd::link::core=debug", "muxd_replica::link::core", Level::DEBUG));
-        assert!(is_enabled!("warn,muxd::l=debug", "muxd_front_node::endpoints", Level::DEBUG));
-        assert!(!is_enabled!("warn,muxd::link=debug", "muxd_api::handlers", Level::INFO));
-        assert!(is_enabled!("warn,muxd_replica=debug", "muxd_server::server::run", Level::DEBUG));
-        assert!(!is_enabled!(
-            "muxd_replica=debug,muxd_replica::api=warn",
-            "muxd_api::handlers::lnd",
-            Level::INFO
-        ));
-        assert!(is_enabled!("muxd_replica=warn,muxd::api=debug", "muxd_api::handlers", Level::DEBUG));
-        assert!(is_enabled!("muxd_replica=warn,muxd_api=debug", "muxd_api::handlers", Level::DEBUG));
-        assert!(is_enabled!("warn,mux_raft::network=debug", "mux_raft_io::inbound", Level::DEBUG));
-        assert!(!is_enabled!("debug,muxd::link=warn", "muxd_replica::link::core", Level::INFO));
-        assert!(!is_enabled!("muxd::link=warn,muxd::l=debug", "muxd_replica::link", Level::INFO));
+    fn the_prefix_muxd_selects_every_crate_of_the_program() {
+        assert!(is_enabled!("warn,muxd=debug", "muxd_proxy::run", Level::DEBUG));
     }
 
     #[test]
     fn the_audit_log_stays_visible_unless_it_is_switched_off() {
         assert!(is_enabled!("error", "audit", Level::INFO));
-        assert!(is_enabled!("muxd::api=debug", "audit", Level::INFO));
+        assert!(is_enabled!("muxd_api=debug", "audit", Level::INFO));
         assert!(!is_enabled!("info,audit=off", "audit", Level::INFO));
         assert!(!is_enabled!("off", "audit", Level::INFO));
     }
@@ -209,7 +174,7 @@ mod tests {
     #[test]
     fn a_filter_for_other_modules_leaves_the_alarms_of_every_crate_visible() {
         assert!(is_enabled!("openraft=debug", "muxd_replica::link::supervisor", Level::ERROR));
-        assert!(is_enabled!("muxd::api=debug", "muxd_proxy::run", Level::ERROR));
+        assert!(is_enabled!("muxd_api=debug", "muxd_proxy::run", Level::ERROR));
         assert!(!is_enabled!("off", "muxd_replica::link::supervisor", Level::ERROR));
     }
 }

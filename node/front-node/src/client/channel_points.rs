@@ -24,7 +24,6 @@ impl LndClient {
     }
 
     /// Lists the channel points of the force-closed channels that are not fully resolved. LND does not give their ids.
-    #[doc(hidden)]
     pub async fn force_closed_points(&self) -> Result<Vec<String>, LndError> {
         let mut client = self.lightning();
         let call = client.pending_channels(PendingChannelsRequest::default());
@@ -44,7 +43,6 @@ impl LndClient {
     }
 
     /// Remembers the channel point in an event, because a channel can open and close between two lists.
-    #[doc(hidden)]
     pub fn remember_point(&self, change: &Changed) {
         let (chan_id, point) = match change {
             Changed::OpenChannel(channel) => (channel.chan_id, &channel.channel_point),

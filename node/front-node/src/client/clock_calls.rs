@@ -24,7 +24,6 @@ impl LndClient {
     ///
     /// # Errors
     /// The call failed, or the node does not check caveats.
-    #[doc(hidden)]
     pub async fn has_clock_reached(&self, time_ms: u64) -> Result<bool, Status> {
         let bytes = hex::decode(self.macaroon.0.read().as_bytes()).unwrap_or_default();
         let macaroon = Macaroon::parse(&bytes).map_err(|error| Status::internal(error.to_string()))?;
@@ -45,7 +44,6 @@ impl LndClient {
 
 /// Answers [`LndClient::has_clock_reached`] as LND does, for a node whose only macaroon is `own`. Returns `None` if
 /// `given` is not that macaroon with one such caveat.
-#[doc(hidden)]
 pub fn check_time_caveat(own: &[u8], given: &[u8], now_ms: u64) -> Option<Result<(), Status>> {
     let condition =
         String::from_utf8(Macaroon::parse(given).ok()?.caveats().last()?.condition.clone()).ok()?;

@@ -36,7 +36,6 @@ impl LndClient {
 
     /// Returns the inbound fee that the front node `node` announces for one of its channels, also a private one.
     /// `chan_id` is the id in circuit keys.
-    #[doc(hidden)]
     pub async fn inbound_fee(&self, node: &NodePubkey, chan_id: u64) -> Result<InboundFee, LndError> {
         if self.kind() == NodeKind::Cln {
             // Core Lightning has no inbound fees.
@@ -54,7 +53,6 @@ impl LndClient {
     }
 
     /// Returns whether the macaroon permits `GetChanInfo`. Retries until LND responds.
-    #[doc(hidden)]
     pub async fn may_read_policies(&self) -> bool {
         is_permitted(|| self.channel_edge(0)).await
     }

@@ -82,7 +82,6 @@ impl LndClient {
     }
 
     /// Like [`Self::await_log`] without the gap, for a caller that does not go ahead until some copy has the entry.
-    #[doc(hidden)]
     pub async fn has_log_entry(&self, index: u64) -> Result<bool, LndError> {
         self.call_await_log(AwaitLogRequest { index, keeps_waiting: true }).await
     }

@@ -15,7 +15,6 @@ const CHECK: &str = "/lnrpc.Lightning/CheckMacaroonPermissions";
 
 impl LndClient {
     /// Bakes a macaroon that permits exactly the calls of `role` and `extra`. Earlier macaroons stay valid.
-    #[doc(hidden)]
     pub async fn bake(&self, role: MacaroonRole, extra: Option<MacaroonRole>) -> Result<Vec<u8>, LndError> {
         let methods: BTreeSet<&str> =
             extra.into_iter().chain([role]).flat_map(|role| role.methods).copied().collect();
@@ -35,21 +34,18 @@ impl LndClient {
     }
 
     /// Revokes every macaroon that was baked with the root key of `role`.
-    #[doc(hidden)]
     pub async fn revoke(&self, role: MacaroonRole) -> Result<(), LndError> {
         let request = DeleteMacaroonIdRequest { root_key_id: role.root_key_id };
         self.relay::<_, DeleteMacaroonIdResponse>(DELETE, request).await.map(drop)
     }
 
     /// Returns the calls of `role` that this client's macaroon does not permit.
-    #[doc(hidden)]
     pub async fn own_denied_methods(&self, role: MacaroonRole) -> Result<Vec<&'static str>, LndError> {
         let macaroon = hex::decode(self.macaroon.0.read().as_bytes()).unwrap_or_default();
         self.denied_methods(&macaroon, role).await
     }
 
     /// Returns the calls of `role` for which LND would reject `macaroon`, without making them.
-    #[doc(hidden)]
     pub async fn denied_methods(
         &self,
         macaroon: &[u8],

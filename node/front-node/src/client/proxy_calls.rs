@@ -111,7 +111,6 @@ impl LndClient {
     ///
     /// # Errors
     /// LND did not check the macaroon.
-    #[doc(hidden)]
     pub async fn payment_refusal(&self, macaroon: bytes::Bytes) -> Result<Option<String>, Status> {
         // Both calls need the same permission.
         let request = CheckMacPermRequest {

@@ -8,7 +8,6 @@ use tonic_prost::ProstCodec;
 
 impl LndClient {
     /// Makes the unary call with this gRPC path.
-    #[doc(hidden)]
     pub async fn relay<In, Out>(&self, path: &'static str, request: In) -> Result<Out, LndError>
     where
         In: Message + 'static,
@@ -21,7 +20,6 @@ impl LndClient {
 
     /// Opens the server stream with this gRPC path and an empty request. The future may complete only with the first
     /// message, because LND sends no headers earlier.
-    #[doc(hidden)]
     pub async fn relay_stream<Out>(&self, path: &'static str) -> Result<Streaming<Out>, LndError>
     where
         Out: Message + Default + 'static,

@@ -71,7 +71,6 @@ impl ClusterKeys {
     ///
     /// The keys of macaroons, webhooks and the definition then need both secrets, so a replica that gets its seed from a
     /// command still has no credential on its disk. All other keys stay.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_credential_key(&self, secret: &[u8; 32]) -> Self {
         let mut keys = self.clone();
@@ -131,7 +130,6 @@ impl ClusterKeys {
     }
 
     /// Derives a key for BOLT 12. Published offers depend on such keys, so the derivation must never change.
-    #[doc(hidden)]
     #[must_use]
     pub fn offer_key(&self, purpose: &str, data: &[u8]) -> SecretKey {
         let for_purpose = Zeroizing::new(hmac(self.offers.as_slice(), &[purpose.as_bytes()]));

@@ -42,8 +42,11 @@ pub enum MalformedRequest {
 }
 
 impl<'a> InterceptedHtlc<'a> {
-    /// Validates the id and the payment hash of a request. `onion` is the request's onion, which is the only borrowed field.
-    pub(crate) fn parse(request: &HtlcRequest, onion: &'a [u8]) -> Result<Self, MalformedRequest> {
+    /// Validates the id and the payment hash of a request.
+    ///
+    /// # Errors
+    /// Returns [`MalformedRequest`] if the circuit key is missing or the payment hash has the wrong length.
+    pub fn parse(request: &'a HtlcRequest) -> Result<Self, MalformedRequest> {
         let key = request.id.ok_or(MalformedRequest::NoCircuitKey)?;
         let hash = PaymentHash::try_from(&request.payment_hash[..])
             .map_err(|_| MalformedRequest::PaymentHash(request.payment_hash.len()))?;
@@ -57,7 +60,7 @@ impl<'a> InterceptedHtlc<'a> {
             incoming_amount_msat: if is_no_op { Msat::ZERO } else { Msat(request.incoming_amount_msat) },
             incoming_expiry: request.incoming_expiry,
             scid: request.outgoing_requested_chan_id,
-            onion,
+            onion: &request.onion_blob,
             auto_fail_height: request.auto_fail_height,
         })
     }

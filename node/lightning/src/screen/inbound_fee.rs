@@ -9,7 +9,6 @@ const RATE_PPM_MAX: i128 = 10 * MILLION;
 /// The fee that a front node announces for HTLCs that arrive on a channel. A negative fee is a discount, which LND
 /// payers deduct from the fee of the next hop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct InboundFee {
     pub base_msat: i32,
     pub rate_ppm: i32,

@@ -58,7 +58,6 @@ pub struct ScreenContext {
 
 impl ScreenContext {
     /// Returns the context in which an HTLC needs no fee.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_fee(self) -> Self {
         Self { policy: FrontNodePolicy { fee_base_msat: 0, fee_ppm: 0, ..self.policy }, ..self }
@@ -93,7 +92,7 @@ impl HtlcScreener for ClusterScreener {
         request: &HtlcRequest,
         context: &ScreenContext,
     ) -> (Screened, CustomRecords) {
-        let Ok(htlc) = InterceptedHtlc::parse(request, &request.onion_blob) else {
+        let Ok(htlc) = InterceptedHtlc::parse(request) else {
             return (Screened::Foreign, CustomRecords::default());
         };
         let policy_of = |scid| (scid == context.policy.scid).then_some(context.policy);
@@ -101,7 +100,7 @@ impl HtlcScreener for ClusterScreener {
     }
 
     fn failure(&self, request: &HtlcRequest, reason: FailReason) -> Failure {
-        match InterceptedHtlc::parse(request, &request.onion_blob) {
+        match InterceptedHtlc::parse(request) {
             Ok(htlc) => answer_recorded(&self.keys, &htlc, reason),
             // This should not happen: the same request was parsed successfully when the HTLC was written to the Raft
             // log.

@@ -78,7 +78,6 @@ impl SecretCodec {
     }
 
     /// Issues a secret like [`Self::issue_labelled`]. `issuer` replaces the key epoch and parts of the IV.
-    #[doc(hidden)]
     pub fn issue_as(
         &self,
         issuer: Issuer,
@@ -119,7 +118,6 @@ impl SecretCodec {
     }
 
     /// Issues a secret like [`Self::issue_for_hash`], which names the owner in `issuer`.
-    #[doc(hidden)]
     pub fn issue_for_hash_as(
         &self,
         issuer: Issuer,

@@ -6,7 +6,6 @@ use mux_machine::machine::recovery::RestoreMark;
 use mux_machine::types::ApplicationId;
 
 /// The generation of the cluster and the application that issue an invoice.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Issuer {
     /// The mark of a restored cluster. Only stateless invoices carry it.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A journal's directory in memory. Clones refer to the same files, so it outlives a proxy.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct MemoryJournalDisk(pub(super) Arc<Mutex<MemoryState>>);
 

@@ -117,7 +117,6 @@ impl FrameHeader {
 ///
 /// # Panics
 /// The parser invented a record, or lost one without reporting damage.
-#[doc(hidden)]
 pub fn check_journal_parsers(data: &[u8]) {
     let _ = Manifest::from_file(data);
     assert!(parse(&Bytes::copy_from_slice(data), 0).end <= data.len() as u64);

@@ -56,7 +56,6 @@ impl CertificateInstaller {
     }
 
     /// Returns the issuers of the certificates in use. Does not block.
-    #[doc(hidden)]
     pub fn issuers(&self) -> TlsIssuers {
         issuers_of(&self.listeners.raft.certificates().0, &self.listeners.api.certificates().0)
     }

@@ -11,7 +11,6 @@ use std::ops::RangeInclusive;
 const GIVE_UP_AFTER_SECS: RangeInclusive<u64> = 60..=30 * 24 * 3_600;
 
 impl Config {
-    #[doc(hidden)]
     pub fn payees(&self) -> Payees {
         Payees::of(&self.lnurl).0
     }

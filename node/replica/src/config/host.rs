@@ -18,7 +18,6 @@ const MOUNTS: &str = "/proc/self/mounts";
 
 impl Config {
     /// Returns this replica's lines in its bootstrap marker. Blocks.
-    #[doc(hidden)]
     pub fn marker_usage(&self) -> MarkerUsage {
         let cluster = &self.cluster;
         let marker = (cluster.founding_order.as_deref(), cluster.seed_file.as_path());
@@ -137,7 +136,6 @@ impl Config {
 /// The cluster and replica that a data directory was created for. The Raft log is authoritative, but this copy can be
 /// read without opening the log.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct DataDirOwner {
     cluster: String,
     network: String,

@@ -179,13 +179,11 @@ impl Payees {
     }
 
     /// Returns the settings of all addresses, ordered by name.
-    #[doc(hidden)]
     pub fn settings(&self) -> impl Iterator<Item = &LightningAddress> {
         self.by_name.values().map(|payee| &payee.settings)
     }
 
     /// Validates an address like a configured one.
-    #[doc(hidden)]
     pub fn check(&self, address: &LightningAddress) -> anyhow::Result<()> {
         payee(&self.domain, address)
             .map(drop)
@@ -201,7 +199,6 @@ impl Payees {
     }
 
     /// Returns the name in a typed name or address, in lower case. Returns `None` for an address of another domain.
-    #[doc(hidden)]
     pub fn name_in(&self, typed: &str) -> Option<String> {
         let typed = typed.trim().to_lowercase();
         match typed.split_once('@') {

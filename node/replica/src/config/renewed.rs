@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 impl Config {
     /// Reads the credential keys next to the seed file and in the data directory. Blocks.
-    #[doc(hidden)]
     #[must_use]
     pub fn keyring(&self, seed: Arc<ClusterKeys>) -> Arc<Keyring> {
         Keyring::open(
@@ -18,7 +17,6 @@ impl Config {
     }
 
     /// Returns the configured TLS files with their replacements in the data directory.
-    #[doc(hidden)]
     #[must_use]
     pub fn certificate_store(&self) -> CertificateStore {
         let configured = TlsFiles {
@@ -32,7 +30,6 @@ impl Config {
     }
 
     /// Returns this configuration with the paths of the TLS files that apply now. Blocks.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_renewed_certificates(mut self) -> Self {
         let TlsFiles { raft_ca, raft_cert, raft_key, api_cert, api_key } = self.certificate_store().in_use();

@@ -143,12 +143,10 @@ pub struct LnurlName {
     pub success_url: String,
 }
 
-#[doc(hidden)]
 pub fn default_min_sat() -> u64 {
     1
 }
 
-#[doc(hidden)]
 pub fn default_max_sat() -> u64 {
     1_000_000
 }

@@ -30,10 +30,8 @@ pub struct Security {
     /// The `[[paying_nodes]]` blocks, and the join files that have a paying macaroon.
     #[serde(skip)]
     pub paying_nodes: Vec<PayingNode>,
-    #[doc(hidden)]
     #[serde(skip)]
     pub definition: DefinitionSources,
-    #[doc(hidden)]
     #[serde(skip)]
     pub monitoring: Monitoring,
 }
@@ -73,7 +71,6 @@ impl Security {
     }
 
     /// Describes where the seed comes from, for messages.
-    #[doc(hidden)]
     pub fn seed_source(&self, config: &Config) -> String {
         match self.seed_command.is_empty() {
             true => config.cluster.seed_file.display().to_string(),

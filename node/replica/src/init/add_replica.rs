@@ -33,7 +33,6 @@ impl AddReplica {
     ///
     /// # Errors
     /// [`InitError`].
-    #[doc(hidden)]
     pub fn fit_to_join_files(&mut self, fixed: FixedPorts) -> Result<(), InitError> {
         let like = self.like.clone().map_or_else(|| first_config(&self.dir), Ok)?;
         let table = parse(&like, &read(&like)?)?;

@@ -9,7 +9,7 @@ use crate::macaroon::AdminToken;
 use crate::macaroon::{Bakery, Standard};
 use muxd_front_node::join::JoinFile;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
-use rand::{RngCore as _, TryRngCore as _};
+use rand::{Rng as _, rand_core::UnwrapErr, rngs::SysRng};
 use std::time::SystemTime;
 use zeroize::Zeroizing;
 
@@ -41,7 +41,7 @@ pub(super) fn contents(
     render: render::Renderer,
 ) -> Result<Vec<NewFile>, InitError> {
     use FileVisibility::{Public, Secret};
-    let seed = ClusterSeed::generate(&mut rand::rngs::OsRng.unwrap_err());
+    let seed = ClusterSeed::generate(&mut UnwrapErr(SysRng));
     let keys = ClusterKeys::derive(&seed);
     let macaroon = AdminToken::derive(&keys).to_file_bytes();
     let seed = seed.to_file_text();
@@ -49,7 +49,7 @@ pub(super) fn contents(
     let api_ca = CertificateAuthority::for_api()?;
     let api = api_ca.api_certificate(plan.api_hosts())?;
     let mut order = [0; 16];
-    rand::rngs::OsRng.unwrap_err().fill_bytes(&mut order);
+    UnwrapErr(SysRng).fill_bytes(&mut order);
     let order = new_order(order, SystemTime::now());
 
     let mut files = client_files(&keys);

@@ -12,7 +12,7 @@ use crate::credentials::{KEY_FILE, KeyFile};
 use anyhow::{Context as _, ensure};
 use mux_raft::machine::credential_key::KeyPhase;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
-use rand::TryRngCore as _;
+use rand::{rand_core::UnwrapErr, rngs::SysRng};
 use sha2::{Digest as _, Sha256};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ impl KeyDirectory {
 
     /// Generates the next key.
     pub fn add_key(&mut self) -> anyhow::Result<()> {
-        let next = KeyFile::after(self.file.as_ref(), &mut rand::rngs::OsRng.unwrap_err());
+        let next = KeyFile::after(self.file.as_ref(), &mut UnwrapErr(SysRng));
         self.save(next.with_raft_ca(self.raft_ca()))
     }
 

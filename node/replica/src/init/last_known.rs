@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The corrections that a restored state makes to the files of the new cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct LastKnown {
     /// The file's members that the cluster had removed.
     pub(super) removed: BTreeSet<ReplicaId>,
@@ -20,7 +19,6 @@ pub struct LastKnown {
 
 impl RecoveryFile {
     /// Returns the corrections, and a warning for each way in which the file is outdated.
-    #[doc(hidden)]
     pub fn compare_with(&self, state: &State) -> Result<(LastKnown, Vec<String>), InitError> {
         let listed: BTreeSet<ReplicaId> = self.members.keys().filter_map(|id| id.parse().ok()).collect();
         let is_retired = |seat: &ReplicaId| state.retired_replicas().contains(&state.holder_of(*seat));

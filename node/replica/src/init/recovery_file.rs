@@ -210,7 +210,6 @@ impl RecoveryFile {
     }
 
     /// Returns the issuers of each stored replica's certificates.
-    #[doc(hidden)]
     pub fn issuers(&self) -> Vec<TlsIssuers> {
         let of = |replica: &StoredReplica| {
             let [raft, api] =

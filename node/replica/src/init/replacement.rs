@@ -34,14 +34,12 @@ impl AddressHolders {
 
 impl AddReplica {
     /// Returns the latest replica that had the new one's Raft address.
-    #[doc(hidden)]
     pub fn replaced(&self) -> Option<ReplicaId> {
         AddressHolders::of(&self.dir, self.replica.id).at(&self.replica.raft_address)
     }
 
     /// Takes over the names, the zone and the listeners that are not fixed from the configuration of the replaced replica,
     /// which also becomes the default template. Returns whether there is such a configuration.
-    #[doc(hidden)]
     pub fn inherit(&mut self, fixed: FixedPorts) -> bool {
         let Some(id) = self.replaced() else { return false };
         let mut paths =

@@ -33,7 +33,6 @@ type CaFile = (&'static str, Zeroizing<Vec<u8>>, FileVisibility);
 
 /// What differs from the recovery file.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct RestoredChanges {
     /// Join files that replace or add front nodes.
     pub joins: Vec<JoinFile>,
@@ -43,7 +42,6 @@ pub struct RestoredChanges {
 }
 
 /// The files that [`RecoveryFile::unpack`] wrote.
-#[doc(hidden)]
 pub struct RestoredFiles {
     pub configs: Vec<PathBuf>,
     pub warnings: Vec<String>,
@@ -51,7 +49,6 @@ pub struct RestoredFiles {
 
 impl RecoveryFile {
     /// Writes a cluster directory like that of `muxd init`, into a directory that must be empty or not exist.
-    #[doc(hidden)]
     pub fn unpack(&self, dir: &Path, changes: &RestoredChanges) -> Result<RestoredFiles, InitError> {
         let mut warnings = Vec::new();
         let contents = self.contents(changes, &mut warnings)?;

@@ -29,7 +29,6 @@ const UNRECORDED_LEVEL: u16 = 13;
 
 /// One cluster's key in the ConfigMap.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct BootstrapRecord {
     directory: PathBuf,
     /// The cluster id in hex, so that a cluster with another seed or name can still be bootstrapped.

@@ -24,7 +24,6 @@ const SPARE_FOR: Duration = Duration::from_secs(1);
 const STAGGER: Duration = Duration::from_millis(300);
 
 /// Waits up to half of `grace` until this replica can stop without costing the quorum. Returns the rest of `grace`.
-#[doc(hidden)]
 pub async fn await_spare(consensus: &dyn Consensus, grace: Duration) -> Duration {
     if std::env::var_os(ENABLED).is_none() {
         return grace;

@@ -1,6 +1,6 @@
 use super::LinkTiming;
 use muxd_front_node::LndError;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::time::Duration;
 
 /// Exponential backoff for reconnects. Callers add jitter, so that replicas that lost a node together do not all

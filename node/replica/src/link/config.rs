@@ -28,7 +28,6 @@ pub struct LinksConfig {
 
 impl LinksConfig {
     /// Returns the front nodes and the zones as the configuration defines them.
-    #[doc(hidden)]
     pub fn definition(&self, security: &Security) -> LocalDefinition {
         LocalDefinition::new(self.dir.clone(), self.front_nodes.clone(), self.assign.zones.clone(), security)
     }

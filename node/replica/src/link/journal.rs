@@ -54,7 +54,6 @@ const RECORD_BYTES_MAX: usize = 1 << 20;
 
 /// What a replica last learned about a front node's journal.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub enum JournalView {
     /// The replica is not connected, or the proxy has not responded yet.
     #[default]

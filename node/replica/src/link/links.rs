@@ -16,7 +16,6 @@ use mux_proto::mux::proxy::v1::{CheckFenceRequest, fence_status::Verdict};
 use mux_raft::consensus::Consensus;
 use mux_raft::types::{LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use muxd_common::task;
-use muxd_front_node::adapter::compat::{Screener, ScreenerAdapter};
 use muxd_front_node::{FrontNodeConfig, LndClient};
 use muxd_lightning::screen::HtlcScreener;
 use parking_lot::RwLock;
@@ -87,26 +86,7 @@ struct LinkDependencies {
 impl Links {
     /// Starts a supervisor per front node, and the task that assigns links while this replica is the leader.
     /// Supervisors are started and stopped as the Raft log adds and removes front nodes.
-    #[must_use]
-    pub fn start(config: LinksConfig, consensus: Arc<dyn Consensus>, screener: Arc<dyn Screener>) -> Self {
-        Self::start_with(config, consensus, screener, NodeWiring::default())
-    }
-
-    /// Starts the links like [`Links::start`], but with custom dependencies, such as a simulated network or clock.
-    #[must_use]
-    pub fn start_with(
-        config: LinksConfig,
-        consensus: Arc<dyn Consensus>,
-        screener: Arc<dyn Screener>,
-        wiring: NodeWiring,
-    ) -> Self {
-        let definition = Definition::without_key(config.definition(&Security::default()));
-        Self::spawn(config, definition, consensus, Arc::new(ScreenerAdapter(screener)), wiring)
-    }
-
-    /// Starts the links with an HTLC validator that does not depend on LND's message types.
-    #[doc(hidden)]
-    pub fn spawn(
+    pub fn start(
         mut config: LinksConfig,
         definition: Arc<Definition>,
         consensus: Arc<dyn Consensus>,
@@ -161,7 +141,6 @@ impl Links {
     }
 
     /// Returns the replicas' zones, which the link assignment takes into account.
-    #[doc(hidden)]
     pub fn zones(&self) -> Zones {
         self.zones.clone()
     }
@@ -256,13 +235,11 @@ impl Links {
         self.running.read().values().map(|link| link.status.read().clone()).collect()
     }
 
-    #[doc(hidden)]
     pub fn views(&self) -> Vec<FrontNodeView> {
         self.running.read().values().map(|link| link.connection.view(&link.front)).collect()
     }
 
     /// Returns what the choice of route hints needs to know about each front node.
-    #[doc(hidden)]
     #[must_use]
     pub fn node_facts(&self) -> BTreeMap<NodePubkey, NodeFacts> {
         let running = self.running.read();
@@ -277,14 +254,12 @@ impl Links {
     }
 
     /// Returns whether a front node has a fence, or has not been asked yet.
-    #[doc(hidden)]
     pub fn may_have_fence(&self) -> bool {
         self.views().iter().any(|view| !matches!(view.fence, FenceView::Absent))
     }
 
     /// Returns the alias and address of each endpoint at which no fence has admitted this replica since it started.
     /// Omits nodes with one endpoint, whose view shows the fence.
-    #[doc(hidden)]
     pub fn unconfirmed_fences(&self) -> Vec<(String, String)> {
         let mut found = Vec::new();
         for front in self.front_nodes().into_iter().filter(|front| front.endpoints.len() > 1) {
@@ -306,7 +281,6 @@ impl Links {
     /// node without a fence serves every cluster.
     ///
     /// The proxy then refuses a takeover for some seconds.
-    #[doc(hidden)]
     pub async fn confirm_settle(&self, node: NodePubkey, hash: PaymentHash, log_time_ms: LogTimeMs) {
         loop {
             let parts = |link: &RunningLink| {
@@ -333,7 +307,6 @@ impl Links {
     }
 
     /// Waits until one proxy's copy of the Raft log has this entry, or until every proxy has recorded a gap or is overdue.
-    #[doc(hidden)]
     pub async fn await_log_copy(&self, index: LogIndex) {
         let has_copy =
             |view: &FrontNodeView| matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
@@ -361,13 +334,11 @@ impl Links {
     }
 
     /// Returns the HTLCs that the links failed back.
-    #[doc(hidden)]
     pub fn refusals(&self) -> &RefusalHistory {
         &self.refusals
     }
 
     /// Keeps the refusals across restarts in this directory. Blocks.
-    #[doc(hidden)]
     pub fn keep_refusals_in(&self, dir: &Path) {
         self.tasks.spawn(Arc::clone(&self.refusals).keep_in(dir, self.stop.clone()));
     }

@@ -19,7 +19,6 @@ pub(crate) const PRIVATE_FACTOR: u64 = 10;
 
 /// A channel in LND's list.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct ListedChannel {
     pub(crate) channel: Channel,
     pub(crate) is_private: bool,
@@ -79,7 +78,6 @@ impl GraphFacts {
 
 /// Whether strangers find a front node in their graph. Gossip omits a node without an announced channel, and its address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Visibility {
     /// The node has an announced channel, or is assumed to.
     #[default]
@@ -106,7 +104,6 @@ impl Visibility {
 
 /// How strangers can pay through a front node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Reach {
     pub liquidity_msat: u64,
     /// The smallest HTLC that one of the channels accepts.
@@ -203,9 +200,7 @@ fn score_of(peer: NodePubkey, list: &ChannelList, facts: &GraphFacts) -> u32 {
     })
 }
 
-#[doc(hidden)]
 pub const NO_CHANNEL: &str = "it has no active channel";
-#[doc(hidden)]
 pub const PEERS_OFFLINE: &str = "it has no active channel, because all its peers are offline";
 
 fn obstacle(list: &ChannelList, facts: &GraphFacts) -> &'static str {

@@ -6,7 +6,6 @@ use muxd_lightning::screen::RejectCause;
 const WRONG_SECRET: &str = "The payment secret is not the invoice's. This is usually a probe.";
 
 /// Explains the decision to fail an HTLC or a set.
-#[doc(hidden)]
 pub fn of_decision(reason: FailReason) -> &'static str {
     match reason {
         FailReason::MppTimeout => {

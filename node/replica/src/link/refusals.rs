@@ -50,7 +50,6 @@ impl RefusalList {
 
 /// The latest refusals of all links of this replica.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct RefusalHistory {
     of_invoices: Mutex<RefusalList>,
     /// The HTLCs with neither a valid payment secret nor an invoice in memory. Most are probes, so they are not saved.

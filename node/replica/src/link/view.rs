@@ -31,7 +31,6 @@ const ROUTE_BLINDING: [u32; 2] = [24, 25];
 
 /// This replica's connection to one front node, and what it learned through it.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct FrontNodeView {
     pub node: NodePubkey,
     pub alias: String,
@@ -67,7 +66,6 @@ pub struct FrontNodeView {
 
 /// The part of a [`FrontNodeView`] that each new invoice needs for its route hints.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct NodeFacts {
     pub zone: String,
     pub kind: Option<NodeKind>,
@@ -81,7 +79,6 @@ pub struct NodeFacts {
 
 /// What this replica cannot do at a front node, because of its macaroon, its configuration or the node's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ProtectionGaps {
     pub force_close_is_off: bool,
     pub cannot_close: bool,

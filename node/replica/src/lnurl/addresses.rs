@@ -98,7 +98,6 @@ impl Addresses {
 
     /// Maps the events' payment hashes to Lightning addresses. Omits invoices that were not created for a Lightning
     /// address.
-    #[doc(hidden)]
     pub async fn of_events(
         self: &Arc<Self>,
         events: impl Iterator<Item = &Event>,

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The source of a replica's current [`Addresses`].
-#[doc(hidden)]
 pub struct AddressDirectory {
     configured: Payees,
     keys: Arc<ClusterKeys>,

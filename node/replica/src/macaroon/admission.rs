@@ -33,12 +33,10 @@ pub struct CallerAddress(pub IpAddr);
 
 /// A request extension with the revocations against which the call was admitted, for the macaroon RPCs.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct AdmissionKeys(pub Arc<dyn RootKeys>);
 
 /// A request extension with the caller's verified macaroon, for the console's login RPCs.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct AdmittedCaller(Arc<(Zeroizing<Vec<u8>>, Grant, TokenKey)>);
 
 impl AdmittedCaller {
@@ -58,7 +56,6 @@ impl AdmittedCaller {
 
 /// A request extension with the caller's rights over outgoing payments.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct PaymentCaller {
     /// Whether the caller may read payments, which includes their preimages.
     pub may_read: bool,
@@ -120,7 +117,6 @@ impl Admission {
     }
 
     /// Creates a layer like [`Self::by_macaroon`] that follows the rotations of the credential key.
-    #[doc(hidden)]
     #[must_use]
     pub fn by_keyring(
         keyring: Arc<Keyring>,
@@ -149,7 +145,6 @@ impl Admission {
     }
 
     /// Also admits the macaroons of applications. The layers behind must confine each [`ApplicationCaller`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_applications(self) -> Self {
         Self { admits_applications: true, ..self }

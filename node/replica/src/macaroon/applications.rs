@@ -18,7 +18,6 @@ use tonic::Status;
 
 /// A request extension for a call with an application's macaroon.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct ApplicationCaller {
     pub id: ApplicationId,
     pub root_key: u64,
@@ -27,7 +26,6 @@ pub struct ApplicationCaller {
 }
 
 /// Decides on the calls of applications. It runs after [`super::check_revocation`], which makes the state current.
-#[doc(hidden)]
 pub struct ApplicationGate {
     consensus: Arc<dyn Consensus>,
     started: Instant,

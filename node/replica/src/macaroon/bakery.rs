@@ -86,7 +86,6 @@ impl Bakery {
     }
 
     /// Creates the bakery of the valid keys that issued a macaroon, or else that of the current ones.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_macaroon(keys: &ValidKeys, macaroon: &[u8]) -> Self {
         let other = keys.other.as_ref().map(|other| Self::new(&other.keys));
@@ -151,7 +150,6 @@ impl Bakery {
         self.bake(which.root_key_id(), &which.permissions(), nonce)
     }
 
-    #[doc(hidden)]
     pub fn token_key(&self) -> TokenKey {
         TokenKey::derive(self.root.as_slice())
     }

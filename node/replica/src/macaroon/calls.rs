@@ -40,7 +40,6 @@ pub fn bake(
 
 /// Implements `BakeMacaroon` for an application, which can bake only macaroons of its own. They can pay only if the
 /// baker's can.
-#[doc(hidden)]
 pub fn bake_as(
     baker: ApplicationCaller,
     bakery: &Bakery,
@@ -158,7 +157,6 @@ pub fn check_permissions(
 
 /// Like [`check_permissions`], but only the macaroons of `application` are valid, or without one the cluster-wide ones.
 /// A service that delegates its own authorization to this call therefore never accepts another scope's macaroon.
-#[doc(hidden)]
 pub fn check_permissions_as(
     application: Option<&Application>,
     bakery: &Bakery,

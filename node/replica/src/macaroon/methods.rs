@@ -58,7 +58,3 @@ pub(super) fn access(path: &str) -> RequiredAccess {
         (None, ErrorStyle::Own) => RequiredAccess::Needs(style, OPERATE),
     }
 }
-
-// Former names, which released programs may use.
-#[doc(hidden)]
-pub use self::RequiredPermission as Need;

@@ -40,12 +40,10 @@ use tonic::Status;
 
 /// How long a successful read barrier is reused, measured from its start. `DeleteMacaroonID` waits this long after its
 /// commit before it responds.
-#[doc(hidden)]
 pub const REVOCATION_LEASE: Duration = Duration::from_millis(250);
 
 /// The lease for a credential that only a rotation can end. `SetCredentialKey` waits this long if it ends the overlap
 /// although a member lacks the new key.
-#[doc(hidden)]
 pub const ROTATION_LEASE: Duration = Duration::from_secs(5);
 
 /// How long a call that needs no quorum waits for a read barrier.
@@ -59,7 +57,6 @@ const ISSUING_WITH_OLD_KEY: &str = "it is from the previous credential key, and 
 
 /// A request extension: the keys of the credential that admitted the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct RevocableKey {
     /// The root key, which the admin token does not have.
     pub(super) id: Option<u64>,
@@ -73,7 +70,6 @@ pub struct RevocableKey {
 }
 
 /// Returns the number of the credential key that issued the caller's credential, or `None` without authentication.
-#[doc(hidden)]
 #[must_use]
 pub fn credential_key_of(extensions: &http::Extensions) -> Option<u32> {
     let key = extensions.get::<RevocableKey>().map(|key| key.credential_key);
@@ -82,7 +78,6 @@ pub fn credential_key_of(extensions: &http::Extensions) -> Option<u32> {
 }
 
 /// The state of [`check_revocation`].
-#[doc(hidden)]
 pub struct Revocations {
     consensus: Arc<dyn Consensus>,
     started: Instant,
@@ -227,7 +222,6 @@ fn cannot_check(why: &anyhow::Error) -> Status {
 
 /// Refuses a call whose root key is revoked, after waiting for the applied state to catch up. Runs after
 /// [`super::Admission`].
-#[doc(hidden)]
 pub async fn check_revocation(
     State(this): State<Arc<Revocations>>,
     mut request: Request,

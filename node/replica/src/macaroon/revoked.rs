@@ -5,7 +5,6 @@ use crate::config::Security;
 use mux_raft::consensus::Consensus;
 use std::sync::Arc;
 
-#[doc(hidden)]
 pub struct RevokedCredentials {
     pub consensus: Arc<dyn Consensus>,
     pub security: Security,

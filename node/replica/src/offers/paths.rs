@@ -51,7 +51,6 @@ impl PathStatus {
     }
 
     /// Turns the problem into a warning if the node relays messages, and only the probe request got no reply.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_failed_trip_as_warning(mut self) -> Self {
         if self.relays && !self.problem.is_empty() {
@@ -61,7 +60,6 @@ impl PathStatus {
     }
 
     /// Returns whether the path has failed for longer than a restart of a replica or a proxy takes.
-    #[doc(hidden)]
     pub fn is_down(&self) -> bool {
         self.failing_since.is_some_and(|since| since.elapsed() >= GRACE)
     }

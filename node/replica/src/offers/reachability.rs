@@ -27,13 +27,11 @@ pub(super) struct RouteCheck {
 
 impl OfferMessenger {
     /// Returns whether payers find this front node in their graphs.
-    #[doc(hidden)]
     pub fn visibility(&self, node: &NodePubkey) -> Visibility {
         self.setup.proxies.visibility(*node)
     }
 
     /// Returns the nodes of active offers that were removed, have no public channel, or have stopped carrying messages.
-    #[doc(hidden)]
     pub fn down_nodes(&self) -> BTreeSet<NodePubkey> {
         let (members, mut nodes) = (self.front_nodes(), self.demand.lock().nodes());
         nodes.retain(|node| {
@@ -45,7 +43,6 @@ impl OfferMessenger {
     }
 
     /// Counts the offers that have a working path but that Core Lightning cannot reach, by the node that it tries instead.
-    #[doc(hidden)]
     pub fn blocked_offers(&self) -> BTreeMap<NodePubkey, u32> {
         let mut down = BTreeMap::new();
         for node in self.down_nodes() {

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use mux_raft::machine::sending::AttemptTag;
     use rand::seq::IndexedRandom as _;
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     #[test]
     fn a_report_blocks_every_node_and_otherwise_the_best_node_without_a_final_failure_sends() {
@@ -103,7 +103,7 @@ mod tests {
                     fee_msat: (fee < 2).then_some(fee),
                 });
                 let count = rng.random_range(0..3);
-                let own: Vec<_> = causes.choose_multiple(rng, count).copied().collect();
+                let own: Vec<_> = causes.sample(rng, count).copied().collect();
                 let attempt = |cause: &Cause| Attempt {
                     request: plan(node, AttemptTag([1; 16]), 0, 0),
                     is_seen: false,

@@ -11,7 +11,6 @@ const SNAPSHOTS_MAX: usize = 10;
 
 /// A counter that also counts old entries while a restarted replica applies them again. It counts from the first
 /// snapshot instead of from the start.
-#[doc(hidden)]
 pub const REPLAYED: &str = "mux_alarms_total";
 
 /// The recorder is global, so its history is too.
@@ -19,7 +18,6 @@ static RECORDER: OnceLock<(PrometheusHandle, Mutex<VecDeque<MetricValues>>)> = O
 
 /// The values of the metrics with at most one label, by name and label value. Omits the buckets of histograms.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct MetricValues(BTreeMap<(String, String), f64>);
 
 impl MetricValues {
@@ -57,7 +55,6 @@ pub(super) fn follow(handle: PrometheusHandle) {
 }
 
 /// Takes a snapshot. Call this once per minute, first when the replica has had time to catch up.
-#[doc(hidden)]
 pub fn take_snapshot() {
     let Some((handle, snapshots)) = RECORDER.get() else { return };
     let values = MetricValues::parse(&handle.render());
@@ -78,7 +75,6 @@ pub fn take_snapshot() {
 }
 
 /// Returns the current values and the oldest snapshot. Both are empty if no recorder is installed.
-#[doc(hidden)]
 pub fn now_and_earlier() -> (MetricValues, MetricValues) {
     let Some((handle, snapshots)) = RECORDER.get() else { return Default::default() };
     (MetricValues::parse(&handle.render()), snapshots.lock().front().cloned().unwrap_or_default())

@@ -170,7 +170,6 @@ fn blocks_left(state: &State, invoice: &mux_raft::machine::model::Invoice) -> Op
 }
 
 /// Counts invoices by lower-case state name. Includes states with a count of zero.
-#[doc(hidden)]
 pub fn invoices_by_state(state: ScopedState<'_>) -> HashMap<String, u64> {
     use InvoiceState as S;
     let all = [S::Open, S::Accepted, S::Settling, S::Settled, S::Partial, S::Canceled, S::Expired];

@@ -20,7 +20,7 @@ use mux_raft::clock::Clock;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, WEBHOOK_TEXT_BYTES_MAX, Webhook};
 use mux_raft::types::{ApplicationId, LogIndex, Scope};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for proposing a checkpoint. After a timeout, the progress is proposed again.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[doc(hidden)]
 pub struct Dispatcher {
     pub setup: WebhookConfig,
     pub definition: Arc<Definition>,
@@ -53,7 +52,6 @@ pub struct Dispatcher {
 }
 
 /// Runs the dispatcher until `stop` is cancelled. It is idle unless this replica is the leader.
-#[doc(hidden)]
 pub async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
     let mut status = dispatcher.consensus.status();
     // A fenced cluster's events would contradict those of the restored one.

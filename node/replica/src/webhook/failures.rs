@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 /// Clones refer to the same failures.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct LatestFailures(Arc<Mutex<BTreeMap<Feed, WebhookFailure>>>);
 
 impl LatestFailures {

@@ -42,7 +42,6 @@ impl SigningKey {
     }
 
     /// Derives a webhook's current key, which also signs with its other valid one.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_valid(keys: &ValidKeys, webhook: u64, owner: Option<ApplicationId>) -> Self {
         let other = keys.other.as_ref().map(|other| Box::new(Self::with_owner(&other.keys, webhook, owner)));

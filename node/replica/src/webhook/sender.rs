@@ -206,14 +206,12 @@ impl Sender {
     }
 
     /// Returns a sender that reaches public addresses through this proxy.
-    #[doc(hidden)]
     #[must_use]
     pub fn through(self, proxy: Option<EgressProxy>) -> Self {
         Self { proxy, ..self }
     }
 
     /// Returns a sender that may reach the networks of the cluster's definition instead of its own.
-    #[doc(hidden)]
     #[must_use]
     pub fn allowing(&self, networks: &[Network]) -> Self {
         Self {

@@ -67,11 +67,9 @@ pub trait JournalCopy: Send + Sync {
 }
 
 /// Returns whether the new cluster's files suit the replayed state. Otherwise the restore fails before it fences a proxy.
-#[doc(hidden)]
 pub type FileCheck<'a> = &'a (dyn Fn(&State) -> bool + Sync);
 
 /// Where a restore finds the journals.
-#[doc(hidden)]
 pub struct JournalSources<'a> {
     pub links: &'a LinksConfig,
     pub security: &'a Security,

@@ -14,7 +14,7 @@ use mux_raft::machine::receipt::RecordOrigin;
 use mux_raft::machine::recovery::Takeover;
 use mux_raft::replica::note_fencing_restore;
 use mux_raft::types::{LogIndex, NodePubkey, PaymentHash};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,7 +22,6 @@ use std::path::Path;
 
 /// What the operator asked a restore to do.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct RecoveryOptions {
     /// See [`mux_raft::backup::RestorePlan::void_open`].
     pub void_open: bool,
@@ -35,7 +34,6 @@ pub struct RecoveryOptions {
 
 /// What a restore did and found.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Recovered {
     pub payments: RecoveryReport,
     /// The last entry that the state has, and its state hash.

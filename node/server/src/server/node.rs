@@ -157,7 +157,7 @@ impl Node {
             let wiring =
                 NodeWiring { lnd: Arc::new(guarded.with_keyring(Some(Arc::clone(&keyring)))), ..wiring };
             let links =
-                Links::spawn(config.links, definition.clone(), consensus.clone(), screener, wiring.clone());
+                Links::start(config.links, definition.clone(), consensus.clone(), screener, wiring.clone());
             let shown = links.clone();
             let view: LinkView = Arc::new(move || shown.status());
             let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));

@@ -4,7 +4,7 @@ use mux_proto::lnmux::service_client::ServiceClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::{GetStatusRequest, SubscribeEventsRequest};
-use muxd::server::CallClass;
+use muxd_server::server::CallClass;
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;

@@ -10,7 +10,7 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
-use muxd::config::Lnurl;
+use muxd_replica::config::Lnurl;
 use tonic::Code;
 
 fn domain(domain: &str) -> UpdateDefinitionRequest {

@@ -14,7 +14,7 @@ use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, L
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::{Command, Reply};
 use mux_raft::types::ApplicationId;
-use muxd::config::{Lnurl, LnurlName};
+use muxd_replica::config::{Lnurl, LnurlName};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tonic::Code;

@@ -5,7 +5,7 @@ use mux_proto::lnrpc::GetInfoRequest;
 use mux_proto::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::{ConfirmBackupRequest, GetStatusRequest};
-use muxd::macaroon::{Bakery, Macaroon, Standard, expiry_caveat};
+use muxd_replica::macaroon::{Bakery, Macaroon, Standard, expiry_caveat};
 use tonic::{Code, Request, Status};
 
 fn with<T>(message: T, macaroon: &[u8]) -> Request<T> {

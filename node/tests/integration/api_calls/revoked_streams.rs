@@ -6,7 +6,7 @@ use mux_proto::lnmux::service_client::ServiceClient;
 use mux_proto::mux::v1::SubscribeEventsRequest;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_raft::machine::Command;
-use muxd::macaroon::{Bakery, Standard};
+use muxd_replica::macaroon::{Bakery, Standard};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Code, Request};
 

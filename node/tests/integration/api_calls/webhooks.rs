@@ -14,7 +14,7 @@ use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, N
 use mux_raft::machine::sending::{AttemptTag, Failure, FailureReason, NewPayment, SendingCommand};
 use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, Reply};
 use mux_raft::types::{ApplicationId, Msat, PaymentHash};
-use muxd::macaroon::{Bakery, Permission};
+use muxd_replica::macaroon::{Bakery, Permission};
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 use tonic::Code;

@@ -2,7 +2,7 @@ use super::server::{Server, ServerOptions, front_node};
 use super::{assert_golden, assert_stderr, muxcli, succeeded, text};
 use mux_raft::local::SimulatedOutcome;
 use mux_raft::machine::command::{Command, FinalOutcome};
-use muxd::api::DrainReport;
+use muxd_api::handlers::DrainReport;
 
 /// Starts a server with three invoices: one paid, one held and one open.
 async fn shop() -> (Server, Vec<String>) {

@@ -4,7 +4,7 @@ use super::server::Server;
 use super::{bare, run, succeeded, text};
 use mux_proto::lnrpc::lightning_server::{Lightning, LightningServer};
 use mux_proto::lnrpc::*;
-use muxd::macaroon::{Bakery, Macaroon, calls};
+use muxd_replica::macaroon::{Bakery, Macaroon, calls};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

@@ -9,7 +9,7 @@ use mux_raft::local::LocalConsensus;
 use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use mux_raft::types::{LogIndex, ReplicaId};
-use muxd::lnurl::Payees;
+use muxd_replica::lnurl::Payees;
 use std::fs::File;
 use std::process::Output;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory as _};
-use muxd::muxcli::Cli;
+use muxd_cli::muxcli::Cli;
 
 /// The programs whose command lines are checked.
 const PROGRAMS: [&str; 2] = ["muxd", "muxcli"];
@@ -36,7 +36,7 @@ pub struct CliDefinitions([Command; 2]);
 
 impl CliDefinitions {
     pub fn new() -> Self {
-        Self([muxd::cli::definition(), Cli::command()])
+        Self([muxd_cli::cli::definition(), Cli::command()])
     }
 
     fn of(&self, program: &str) -> Option<&Command> {

@@ -1,8 +1,8 @@
 //! Checks route blinding against BOLT 4's vector files.
 
 use super::{HASH, unhex, vectors};
-use muxd::onion::{forwarder::take_layer, payer::frame};
 use muxd_lightning::blinding::{Unblinder, blind};
+use muxd_lightning::onion::{forwarder::take_layer, payer::frame};
 use secp256k1::{PublicKey, SecretKey};
 use serde_json::Value;
 

@@ -15,14 +15,15 @@ use mux_raft::machine::model::{DetailsCause, FailReason, FrontNodePolicy, Invoic
 use mux_raft::machine::offers::{OfferId, OfferPayment};
 use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{Msat, NodePubkey};
-use muxd::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec};
-use muxd::onion::payer::{PayloadBuilder, build_onion};
-use muxd::screen::{ClusterScreener, Failure, FrontNodeCode, RejectCause, ScreenContext, Screened};
 use muxd_lightning::blinding::{BlindedInvoice, Unblinder};
+use muxd_lightning::htlc::{Failure, FrontNodeCode};
 use muxd_lightning::htlc::{HtlcId, HtlcRequest};
+use muxd_lightning::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec};
 use muxd_lightning::invoice::{Issuer, create_blinded};
+use muxd_lightning::onion::payer::{PayloadBuilder, build_onion};
+use muxd_lightning::screen::{ClusterScreener, RejectCause, ScreenContext, Screened};
 use muxd_lightning::screen::{HtlcScreener as _, InboundFee};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use secp256k1::{SECP256K1, SecretKey};
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -4,8 +4,8 @@ use super::world::{AMOUNT, FEE, INCOMING_EXPIRY, OUTGOING_EXPIRY, PaymentFixture
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::InvoiceKind;
 use mux_raft::types::Msat;
-use muxd::onion::payer::PayloadBuilder;
-use muxd::screen::{InterceptedHtlc, Screened};
+use muxd_lightning::onion::payer::PayloadBuilder;
+use muxd_lightning::screen::{InterceptedHtlc, Screened};
 
 #[test]
 fn a_valid_htlc_is_accepted_with_all_fields_that_the_raft_log_needs() {

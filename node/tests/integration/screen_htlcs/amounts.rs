@@ -1,11 +1,11 @@
 //! HTLCs with inconsistent amounts or expiries.
 
 use super::world::{AMOUNT, DecodedFailure, FEE, HEIGHT, OUTGOING_EXPIRY, PaymentFixture, incorrect_details};
-use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::types::{Msat, PaymentSecret};
-use muxd::onion::payer::{PayloadBuilder, build_onion};
-use muxd::screen::{InterceptedHtlc, RejectCause, Screened, screen};
+use muxd_lightning::htlc::{HtlcId, HtlcRequest};
+use muxd_lightning::onion::payer::{PayloadBuilder, build_onion};
+use muxd_lightning::screen::{InterceptedHtlc, RejectCause, Screened, screen};
 use proptest::prelude::{Strategy, prop_oneof};
 use secp256k1::SecretKey;
 
@@ -54,14 +54,14 @@ fn a_missing_fee_fails_with_final_incorrect_htlc_amount_only_if_the_secret_is_ge
 #[test]
 fn a_no_op_htlc_is_refused() {
     fn add_wire_record(htlc: &mut InterceptedHtlc<'_>, record: u64) {
-        let request = ForwardHtlcInterceptRequest {
-            incoming_circuit_key: Some(CircuitKey::default()),
+        let request = HtlcRequest {
+            id: Some(HtlcId { chan_id: 1, htlc_id: 0 }),
             payment_hash: htlc.hash.0.to_vec().into(),
             incoming_amount_msat: htlc.incoming_amount_msat.0,
             in_wire_custom_records: [(record, Default::default())].into(),
             ..Default::default()
         };
-        htlc.incoming_amount_msat = InterceptedHtlc::from_request(&request).unwrap().incoming_amount_msat;
+        htlc.incoming_amount_msat = InterceptedHtlc::parse(&request).unwrap().incoming_amount_msat;
     }
     let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| add_wire_record(htlc, 65_544);

@@ -2,8 +2,9 @@
 
 use super::world::{AMOUNT, DecodedFailure, HEIGHT, PaymentFixture, incorrect_details};
 use mux_raft::machine::model::{DetailsCause, FailReason, TemporaryCause};
-use muxd::keys::{ClusterKeys, ClusterSeed};
-use muxd::screen::{Failure, FrontNodeCode, InterceptedHtlc, Screened, answer_for, answer_recorded};
+use muxd_lightning::htlc::{Failure, FrontNodeCode};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::screen::{InterceptedHtlc, Screened, answer_for, answer_recorded};
 
 #[test]
 fn recorded_failure_reasons_are_encoded_as_bolt_4_failure_messages() {

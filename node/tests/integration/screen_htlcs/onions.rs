@@ -4,10 +4,11 @@ use super::world::{
     AMOUNT, DecodedFailure, HEIGHT, OUTGOING_EXPIRY, PaymentFixture, incorrect_details, invalid_payload,
 };
 use mux_raft::types::{PaymentHash, PaymentSecret};
-use muxd::keys::{ClusterKeys, ClusterSeed};
-use muxd::onion::ONION_PACKET_BYTES;
-use muxd::onion::payer::{PayloadBuilder, build_onion, frame, read_failure};
-use muxd::screen::{Failure, FrontNodeCode, InterceptedHtlc, RejectCause, Screened, screen};
+use muxd_lightning::htlc::{Failure, FrontNodeCode};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::onion::ONION_PACKET_BYTES;
+use muxd_lightning::onion::payer::{PayloadBuilder, build_onion, frame, read_failure};
+use muxd_lightning::screen::{InterceptedHtlc, RejectCause, Screened, screen};
 use secp256k1::{SECP256K1, SecretKey};
 
 #[test]
@@ -50,13 +51,6 @@ fn a_bad_hmac_is_invalid_onion_hmac() {
     world.spoil_onion = |_| {};
     world.spoil_htlc = |htlc| htlc.hash = PaymentHash([1; 32]);
     assert_eq!(world.reject(), expected);
-}
-
-#[test]
-fn front_node_failure_codes_map_to_lnds_enum_values() {
-    let codes =
-        [FrontNodeCode::InvalidOnionVersion, FrontNodeCode::InvalidOnionHmac, FrontNodeCode::InvalidOnionKey];
-    assert_eq!(codes.map(|code| code.lnd() as i32), [8, 9, 10]);
 }
 
 #[test]

@@ -3,10 +3,11 @@
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage};
-use muxd::keys::{ClusterKeys, ClusterSeed};
-use muxd::onion::payer::{PayloadBuilder, ReceivedFailure, build_onion, read_failure};
-use muxd::onion::{FailureKey, forwarder, peel};
-use muxd::screen::{Failure, FrontNodeCode, InterceptedHtlc, RejectCause, Screened, screen};
+use muxd_lightning::htlc::{Failure, FrontNodeCode};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::onion::payer::{PayloadBuilder, ReceivedFailure, build_onion, read_failure};
+use muxd_lightning::onion::{FailureKey, forwarder, peel};
+use muxd_lightning::screen::{InterceptedHtlc, RejectCause, Screened, screen};
 use secp256k1::{SECP256K1, SecretKey};
 
 pub(crate) const HEIGHT: u32 = 800_000;

@@ -1,7 +1,7 @@
 //! The privileged settings, and the macaroon files that an administrator can name.
 
 use super::SingleReplica;
-use muxd::macaroon::Standard;
+use muxd_replica::macaroon::Standard;
 use std::fs;
 
 #[test]

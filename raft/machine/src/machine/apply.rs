@@ -458,9 +458,9 @@ impl State {
     fn extend_chain_hash(&mut self, reply: Option<&Reply>, events: &[Event]) {
         let LogPosition { term, index } = self.core.applied;
         let mut bytes = [term.to_be_bytes(), index.to_be_bytes()].concat();
-        bytes = postcard::to_extend(&reply, bytes).expect("serializing a reply should not fail");
+        postcard::to_extend(&reply, &mut bytes).expect("serializing a reply should not fail");
         for event in events {
-            bytes = postcard::to_extend(event, bytes).expect("serializing an event should not fail");
+            postcard::to_extend(event, &mut bytes).expect("serializing an event should not fail");
         }
         if self.feature_level() >= level::ARCHIVE {
             bytes.extend(self.extended.archive.hash);

@@ -138,7 +138,6 @@ pub fn roll(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
 pub struct ArchiveUnreadable(pub String);
 
 impl ArchiveUnreadable {
-    #[doc(hidden)]
     pub fn no_payments() -> Self {
         Self("this implementation cannot look up outgoing payments".into())
     }

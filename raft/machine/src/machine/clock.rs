@@ -60,7 +60,6 @@ impl Calendar {
     }
 
     /// Returns whether this calendar has all corrections of an earlier one.
-    #[doc(hidden)]
     #[must_use]
     pub fn continues(&self, earlier: &Self) -> bool {
         self.corrections.starts_with(&earlier.corrections)
@@ -156,14 +155,12 @@ impl State {
     }
 
     /// Corrects the dates of a restored state that does not belong to a cluster yet.
-    #[doc(hidden)]
     pub fn correct_restored_dates(&mut self, date_ms: u64) {
         self.raise_feature_level(&mut ApplyEffects::default(), level::CLOCK.max(self.feature_level()));
         self.execute_clock(&ClockCommand::Confirm { date_ms });
     }
 
     /// Repeats on a restored state the corrections that followed its backup. `later` must continue its calendar.
-    #[doc(hidden)]
     pub fn repeat_corrections(&mut self, later: &Calendar) {
         for correction in later.corrections.iter().skip(self.clock.corrections.len()) {
             self.raise_feature_level(&mut ApplyEffects::default(), level::CLOCK.max(self.feature_level()));

@@ -463,10 +463,6 @@ impl fmt::Debug for NewInvoice {
     }
 }
 
-// Aliases for the old names of renamed items, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::{HTLCS_PER_ENTRY_MAX as OFFERS_PER_ENTRY_MAX, ProposedHtlc as HtlcOffer};
-
 #[cfg(test)]
 mod tests {
     use super::super::model::InvoiceKind;

@@ -9,7 +9,6 @@ use crate::types::Msat;
 
 impl State {
     /// Panics if an invariant is broken. [`State::apply`] calls this if [`crate::invariants`] are enabled.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         assert!(self.recalled == LoadedRecords::default(), "archived records outlast their entry");
         self.check_indexes();

@@ -151,7 +151,6 @@ impl Ledger {
 
 impl State {
     /// Returns the ledger, unless the feature level is too low or ticks are still booking earlier payments.
-    #[doc(hidden)]
     #[must_use]
     pub fn ledger(&self) -> Option<&Ledger> {
         (self.feature_level() >= level::LEDGER && self.is_all_booked()).then_some(&self.ledger)

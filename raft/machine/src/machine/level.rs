@@ -27,9 +27,12 @@ use super::command::{COMMAND_FORMAT, Command};
 use super::offers::OfferCommand;
 use super::sending::SendingCommand;
 
-/// The environment variable that holds the level down, so that an upgrade can be rolled back. It is no configuration key,
-/// because version 0.9.0 must start with it.
+/// The environment variable that holds the level down, so that an upgrade can be rolled back.
 pub const HOLD_VARIABLE: &str = "MUXD_FEATURE_LEVEL_HOLD";
+
+/// The feature level of the previous release. Programs refuse a peer that does not support it, and a cluster below it takes
+/// no new invoices or payments.
+pub const FLOOR: u16 = 14;
 
 /// The initial feature level of a cluster.
 pub const FIRST: u16 = 1;
@@ -181,6 +184,19 @@ pub fn version_of(level: u16) -> &'static str {
         15 => "0.11.0",
         _ => "a later version",
     }
+}
+
+/// A peer is older than the previous release.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0} is older than version {floor}, which version {own} needs: upgrade it", floor = version_of(FLOOR), own = version_of(COMMAND_FORMAT))]
+pub struct OutdatedProgram(String);
+
+/// Checks that this version works with a program that supports feature levels up to `level`.
+///
+/// # Errors
+/// The program is older than the previous release.
+pub fn check_peer(program: &str, level: u16) -> Result<(), OutdatedProgram> {
+    if level >= FLOOR { Ok(()) } else { Err(OutdatedProgram(program.to_owned())) }
 }
 
 impl Command {

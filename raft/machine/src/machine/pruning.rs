@@ -250,7 +250,6 @@ impl State {
     }
 
     /// Returns whether an unknown invoice from a receipt may be unknown only because retention has removed it.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_have_pruned(&self, invoice: &Invoice) -> bool {
         let since_ms =

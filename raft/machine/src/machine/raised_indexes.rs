@@ -52,7 +52,6 @@ impl RaisedIndexes {
 
 impl State {
     /// Returns what a `settle_index` would be if no operator had raised it. A restore counts missing receipts by it.
-    #[doc(hidden)]
     pub fn unraised_settle_index(&self, settle_index: u64) -> u64 {
         let skipped = self.raised.skipped_settles.range(..=settle_index);
         skipped.map(|(_, count)| *count).fold(settle_index, u64::saturating_sub)

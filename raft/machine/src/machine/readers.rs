@@ -73,7 +73,6 @@ impl State {
 
     /// Returns whether a front node may be down without an alarm: it is disabled, another node is enabled, and it has
     /// none of the HTLCs for which `muxcli front-node disable --wait` waits.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_in_maintenance(&self, node: &NodePubkey) -> bool {
         let is_unaffected = |htlc: &Htlc| {

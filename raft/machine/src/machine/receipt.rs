@@ -38,9 +38,9 @@ impl JournalRecord {
             Self::Receipt(receipt) if !receipt.extension.is_empty() => {
                 let mut frozen = receipt.clone();
                 receipt.extension.remove_from_invoice(&mut frozen.invoice);
-                postcard::to_stdvec(&(Self::Receipt(frozen), receipt.extension.to_fields()))
+                postcard::to_vec(&(Self::Receipt(frozen), receipt.extension.to_fields()))
             }
-            _ => postcard::to_stdvec(self),
+            _ => postcard::to_vec(self),
         };
         encoded.expect("serializing a journal record should not fail")
     }
@@ -80,7 +80,6 @@ pub struct RecordOrigin {
 
 impl RecordOrigin {
     /// Returns whether a backup lacks this point. It lacks all of a later generation, even one whose clock was behind.
-    #[doc(hidden)]
     pub fn follows(self, backup: Self) -> bool {
         self > backup || self.generation > backup.generation
     }
@@ -152,7 +151,6 @@ impl State {
     }
 
     /// Returns the receipt of an invoice that was read at `head`, with those of its events that are still in memory.
-    #[doc(hidden)]
     pub fn receipt_of(&self, head: Head, found: ArchivedInvoice, parts: Vec<Part>) -> Receipt {
         let ArchivedInvoice { invoice, htlcs } = found;
         let accepted_at_ms = invoice.set.as_ref().map_or(0, |set| set.accepted_at_ms);

@@ -16,11 +16,9 @@ mod lineage;
 mod tls_issuers;
 
 pub(super) use earlier_invoices::Admission;
-#[doc(hidden)]
 pub use install::InvoiceNumbers;
 pub use lineage::FenceToken;
 pub(super) use lineage::Lineage;
-#[doc(hidden)]
 pub use lineage::Takeover;
 pub(super) use tls_issuers::IssuerHistory;
 pub use tls_issuers::TlsIssuers;
@@ -40,7 +38,6 @@ use std::ops::Range;
 
 /// A generation's numbers start at the time of its restore multiplied by this, which no cluster can outrun. They have
 /// 15 digits until 2093, so spreadsheets keep them exact.
-#[doc(hidden)]
 pub const NUMBERS_PER_MS: u64 = 256;
 
 /// The maximum number of pending HTLCs in one entry. Keeps an entry below the log store's 7 KB limit.
@@ -125,7 +122,6 @@ pub struct RestoreGap {
 
 /// The cause of the gap of a cluster with internal payments whose Raft log was not replayed to its end. It is stored, and
 /// identifies that gap.
-#[doc(hidden)]
 pub const MAY_LACK_INTERNAL: &str = "internal payments may be missing, because only a whole copy of the Raft log has them: \
                                      check the applications' payments to each other by hand";
 
@@ -342,7 +338,6 @@ impl State {
     }
 
     /// Returns the lowest block height in the state that the latest restore started from.
-    #[doc(hidden)]
     pub fn backup_height(&self) -> BlockHeight {
         self.recovery.backup_height
     }
@@ -418,20 +413,17 @@ impl State {
     }
 
     /// Makes every invoice of an earlier generation refuse new payments.
-    #[doc(hidden)]
     pub fn refuse_earlier_invoices(&mut self) {
         self.recovery.refuse_earlier_invoices();
     }
 
     /// Returns whether the earlier invoices are refused for good, although the restore has no gap that says so.
-    #[doc(hidden)]
     pub fn has_voided_earlier_invoices(&self) -> bool {
         let Recovery { voided_before, are_gaps_accepted, .. } = self.recovery;
         voided_before != 0 && voided_before == self.generation() && !are_gaps_accepted
     }
 
     /// Lets only these pending HTLCs pay their invoices.
-    #[doc(hidden)]
     pub fn note_unexplained(&mut self, node: NodePubkey, htlcs: &[PendingHtlc]) {
         for htlc in htlcs {
             let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
@@ -445,7 +437,6 @@ impl State {
     }
 
     /// Records that an earlier generation may have accepted this HTLC.
-    #[doc(hidden)]
     pub fn expect_replay(&mut self, hash: PaymentHash, key: CircuitKey, expiry: BlockHeight) {
         self.recovery.expect_replay(&self.core, hash, key, expiry);
     }

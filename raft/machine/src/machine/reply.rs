@@ -143,7 +143,3 @@ pub enum Alarm {
     /// A reported outcome contradicts the recorded final resolution, which is kept.
     ContradictingFinal(CircuitKey),
 }
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::{ApplyOutcome as Applied, HtlcReply as OfferReply};

@@ -198,7 +198,3 @@ impl State {
         self.core.chain_hash = hasher.finalize().into();
     }
 }
-
-// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
-#[doc(hidden)]
-pub use self::{BackupDifference as Difference, RestoreStatus as Restored};

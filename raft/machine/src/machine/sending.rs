@@ -164,7 +164,6 @@ impl State {
     /// Returns the command to propose for the end of an attempt in which the payee received `sent_msat`. Below feature
     /// level 13, the payment counts with its whole amount. `settled_at_ms` is by the node's clock, and matters only after
     /// a restore.
-    #[doc(hidden)]
     #[must_use]
     pub fn attempt_end(
         &self,

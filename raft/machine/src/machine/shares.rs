@@ -26,7 +26,6 @@ const TOMBSTONES_SHARED: u64 = 100_000;
 
 /// Returns whether an application that holds `own` units of a resource may take another, if all users together hold
 /// `used` units of `capacity`. A small amount is always allowed, because other credentials have no share.
-#[doc(hidden)]
 #[must_use]
 pub fn is_within_share(own: u64, used: u64, capacity: u64) -> bool {
     own < capacity.saturating_sub(used).saturating_mul(3).max(capacity / 64)
@@ -62,7 +61,6 @@ impl Shares {
 
 impl Command {
     /// Returns the hash of the invoice that a client's command adds or changes.
-    #[doc(hidden)]
     #[must_use]
     pub fn invoice_hash(&self) -> Option<PaymentHash> {
         match self.base() {
@@ -150,7 +148,6 @@ impl State {
     }
 
     /// Returns whether anyone except this application has used an invoice or started a payment in the last `period_ms`.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_used_by_others(&self, application: ApplicationId, period_ms: LogTimeMs) -> bool {
         let since_ms = self.core.time_ms.saturating_sub(period_ms);
@@ -162,7 +159,6 @@ impl State {
 
     /// Returns the reply to a command that would change nothing, so that it needs no Raft log entry. `None` means that
     /// the command must be proposed. `invoice` is the one that the command names, from memory or the archive.
-    #[doc(hidden)]
     #[must_use]
     pub fn reply_without_effect(
         &self,

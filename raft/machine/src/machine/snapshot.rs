@@ -73,13 +73,13 @@ impl State {
             return Self { core, ..self.clone() }.encode_snapshot();
         }
         let plain = "serializing a record should not fail";
-        let mut bytes = if self.feature_level() == level::FIRST {
-            postcard::to_extend(&self.core, bytes).expect(plain)
+        if self.feature_level() == level::FIRST {
+            postcard::to_extend(&self.core, &mut bytes).expect(plain);
         } else {
             let version = level::version_of(self.feature_level());
-            let bytes = postcard::to_extend(&(version, &self.core, &self.extended), bytes).expect(plain);
-            self.extend_with_later(bytes)
-        };
+            postcard::to_extend(&(version, &self.core, &self.extended), &mut bytes).expect(plain);
+            bytes = self.extend_with_later(bytes);
+        }
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }
@@ -324,10 +324,10 @@ impl SectionDecoder<'_> {
 }
 
 fn encode(section: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(section).expect("serializing a snapshot section should not fail")
+    postcard::to_vec(section).expect("serializing a snapshot section should not fail")
 }
 
-fn malformed(error: postcard::Error) -> SnapshotError {
+fn malformed(error: impl std::error::Error) -> SnapshotError {
     SnapshotError::Malformed(error.to_string())
 }
 

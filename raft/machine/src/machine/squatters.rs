@@ -20,7 +20,6 @@ const DISPLACED_MAX: usize = 256;
 
 impl Invoice {
     /// Returns whether this unpaid hold invoice must give way to an invoice with its hash, these terms and this secret.
-    #[doc(hidden)]
     #[must_use]
     pub fn gives_way_to(&self, terms: &InvoiceTerms, secret: &PaymentSecret) -> bool {
         let is_unpaid = match self.state {
@@ -34,7 +33,6 @@ impl Invoice {
     }
 
     /// Returns whether this finished invoice had given way to the paid invoice of a receipt.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_hidden_by(&self, paid: &Self) -> bool {
         self.state != InvoiceState::Open

@@ -423,7 +423,6 @@ impl State {
     }
 
     /// Returns the member slot of every replica that has had a data directory, including removed ones.
-    #[doc(hidden)]
     pub fn member_slots(&self) -> impl Iterator<Item = ReplicaId> {
         self.extended.stores.replicas().map(|replica| self.seat_of(replica))
     }

@@ -342,15 +342,14 @@ mod tests {
     #[test]
     fn archive_locations_round_trip_regardless_of_chunk_boundaries() {
         let (places, expected) = many();
-        let bytes = postcard::to_stdvec(&places).unwrap();
+        let bytes = postcard::to_vec(&places).unwrap();
         let read: ArchiveLocationsByExpiry = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(read, places);
         assert!(read.pieces.len() < places.pieces.len(), "decoding packs the chunks more densely");
-        assert_eq!(postcard::to_stdvec(&read).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&read).unwrap(), bytes);
         let backwards: Vec<(u64, i64, i64)> = vec![(5, 1, 0), (u64::MAX, 1, 0)];
         assert!(
-            postcard::from_bytes::<ArchiveLocationsByExpiry>(&postcard::to_stdvec(&backwards).unwrap())
-                .is_err()
+            postcard::from_bytes::<ArchiveLocationsByExpiry>(&postcard::to_vec(&backwards).unwrap()).is_err()
         );
         assert_eq!(expected.len(), read.len);
     }

@@ -260,7 +260,7 @@ mod tests {
         let command = Command::NoteDeliveries { id: u64::MAX, told: told.clone(), dead: dead.clone() };
         let (request_id, time_ms) = (Some(RequestId([9; 16])), u64::MAX);
         let envelope = Envelope { format: command.level(), time_ms, request_id, command };
-        let bytes = postcard::to_stdvec(&envelope).unwrap().len();
+        let bytes = postcard::to_vec(&envelope).unwrap().len();
         assert!(bytes < 7_000, "{bytes}");
 
         let mut state = state();

@@ -158,10 +158,10 @@ mod tests {
         let hash = PaymentHash([0xab; 32]);
         assert_eq!(hash.to_string().parse(), Ok(hash));
         assert!("ab".parse::<PaymentHash>().is_err());
-        let bytes = postcard::to_stdvec(&hash).unwrap();
+        let bytes = postcard::to_vec(&hash).unwrap();
         assert_eq!(bytes.len(), 32, "no length prefix on fixed-size values");
         assert_eq!(postcard::from_bytes::<PaymentHash>(&bytes).unwrap(), hash);
         let node = NodePubkey([2; 33]);
-        assert_eq!(postcard::from_bytes::<NodePubkey>(&postcard::to_stdvec(&node).unwrap()).unwrap(), node);
+        assert_eq!(postcard::from_bytes::<NodePubkey>(&postcard::to_vec(&node).unwrap()).unwrap(), node);
     }
 }

@@ -1,65 +1,21 @@
-use redb::{Database, DatabaseError, StorageBackend, backends::FileBackend};
+use redb::{Database, DatabaseError, backends::FileBackend};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-/// A storage backend that syncs a file's new size before any data that refers to that size is written.
-///
-/// redb stores the file size in its header. Before version 4.2, it only guarantees that the size and the header are
-/// durable after a commit. A power cut can therefore leave a header that claims more bytes than the file has, and redb
-/// refuses to open such a file. Later redb versions sync the size themselves, but an older `muxd` cannot read their
-/// files, because the table type names differ.
-#[derive(Debug)]
-pub(in crate::archive) struct SizeSyncingBackend<B>(pub(in crate::archive) B);
-
-impl<B: StorageBackend> StorageBackend for SizeSyncingBackend<B> {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let grows = len > self.0.len()?;
-        self.0.set_len(len)?;
-        if grows { self.0.sync_data() } else { Ok(()) }
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
-    }
-
-    fn close(&self) -> io::Result<()> {
-        self.0.close()
-    }
-}
-
-/// Opens the file at `path`, or creates it if `new` is set.
-pub(super) fn open(path: &Path, new: bool) -> Result<FileBackend, DatabaseError> {
+/// Opens the database in an existing file.
+pub(super) fn open(path: &Path, cache_bytes: usize) -> Result<Database, DatabaseError> {
     let failed = |error| DatabaseError::Storage(redb::StorageError::Io(error));
-    let mut options = File::options();
-    let file = options.read(true).write(true).create_new(new).open(path).map_err(failed)?;
+    let file = File::options().read(true).write(true).open(path).map_err(failed)?;
     // redb would treat an empty file as a new database.
-    if !new && file.metadata().map_err(failed)?.len() == 0 {
+    if file.metadata().map_err(failed)?.len() == 0 {
         return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "the file is empty")));
     }
-    if !new {
-        // After a process was killed, the file's length may exist only in the page cache. redb writes that length into
-        // the header when it repairs the file, so sync it first. Otherwise a power cut could leave a header that claims
-        // more bytes than the file has.
-        file.sync_all().map_err(failed)?;
-    }
-    FileBackend::new(file)
-}
-
-pub(super) fn database(file: impl StorageBackend, cache_bytes: usize) -> Result<Database, DatabaseError> {
-    Database::builder().set_cache_size(cache_bytes).create_with_backend(SizeSyncingBackend(file))
+    // After a process was killed, the file's length may exist only in the page cache. redb writes that length into the
+    // header when it repairs the file, so sync it first. Otherwise a power cut could leave a header that claims more
+    // bytes than the file has.
+    file.sync_all().map_err(failed)?;
+    Database::builder().set_cache_size(cache_bytes).create_with_backend(FileBackend::new(file))
 }
 
 /// Returns the start of the file, which has redb's header. Errors are left to redb.

@@ -34,9 +34,9 @@ impl StoreError {
                 error,
                 Error::Corrupted(_)
                     | Error::TableDoesNotExist(_)
-                    | Error::TableTypeMismatch { .. }
+                    | Error::TableTypeMismatch(_)
                     | Error::TableIsMultimap(_)
-                    | Error::TypeDefinitionChanged { .. }
+                    | Error::TypeDefinitionChanged(_)
             ),
             Self::Io(_) | Self::Foreign | Self::Closed => false,
         }

@@ -1,7 +1,5 @@
 mod indexes;
 mod reusable;
-#[cfg(test)]
-mod tests;
 
 use super::backend::{self, recorded_damage};
 use super::error::StoreError;
@@ -11,8 +9,8 @@ use crate::archive::{InvoiceOrder, RecordKeys};
 use crate::machine::archive::NewRecord;
 use crate::types::{CircuitKey, PaymentHash, Scope};
 use redb::{
-    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
-    StorageBackend, Table, TableDefinition, WriteTransaction,
+    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table,
+    TableDefinition, WriteTransaction,
 };
 use reusable::ReusableSpace;
 use sha2::{Digest as _, Sha256};
@@ -27,6 +25,10 @@ const CACHE_BYTES: usize = 32 << 20;
 
 /// The format version of the tables.
 const FORMAT: u8 = 1;
+
+/// The tables of [`FORMAT`] without any rows, as redb 3.1 creates and compacts them. Every new file starts as this one,
+/// because redb 4.2 and later would give the tables type names that an earlier reader of this format cannot decode.
+const EMPTY_TABLES: &[u8] = include_bytes!("empty.redb");
 
 pub(super) const FILE: &str = "records.redb";
 const UNFINISHED: &str = "records.tmp";
@@ -142,9 +144,6 @@ pub(super) struct StoreChanges {
     pub(super) durable: bool,
 }
 
-/// A function that opens or creates the file at a path, like [`backend::open`].
-type OpenFile<'call, Backend> = dyn Fn(&Path, bool) -> Result<Backend, redb::DatabaseError> + 'call;
-
 /// The archive's redb database, which hides the tables from the rest of the archive.
 pub(super) struct ArchiveDatabase {
     database: Database,
@@ -161,14 +160,6 @@ impl std::fmt::Debug for ArchiveDatabase {
 impl ArchiveDatabase {
     /// Opens or creates the database. Reads only a few pages, regardless of the file's size.
     pub(super) fn open(dir: &Path, cluster_id: &[u8; 32]) -> Result<Self, StoreError> {
-        Self::open_with(dir, cluster_id, &backend::open)
-    }
-
-    fn open_with<Backend: StorageBackend>(
-        dir: &Path,
-        cluster_id: &[u8; 32],
-        file: &OpenFile<'_, Backend>,
-    ) -> Result<Self, StoreError> {
         if let Some(reason) = recorded_damage(dir)? {
             let note = backend::damage_marker_path(dir);
             let message = format!("damage was detected earlier and recorded in {}: {reason}", note.display());
@@ -176,9 +167,9 @@ impl ArchiveDatabase {
         }
         let path = dir.join(FILE);
         if !path.exists() {
-            create(dir, &path, cluster_id, file)?;
+            create(dir, &path, cluster_id)?;
         }
-        let database = backend::database(file(&path, false)?, CACHE_BYTES)?;
+        let database = backend::open(&path, CACHE_BYTES)?;
         let meta = database.begin_read()?.open_table(META)?;
         let store = Self { database, path: path.into(), reusable: ReusableSpace::load(&meta)? };
         let format = meta.get(META_FORMAT)?.map(|format| format.value().to_vec());
@@ -284,23 +275,14 @@ impl ArchiveDatabase {
 }
 
 /// Creates the database under a temporary name and renames it, so that a file with the final name is always complete.
-fn create<Backend: StorageBackend>(
-    dir: &Path,
-    path: &Path,
-    cluster_id: &[u8; 32],
-    file: &OpenFile<'_, Backend>,
-) -> Result<(), StoreError> {
+fn create(dir: &Path, path: &Path, cluster_id: &[u8; 32]) -> Result<(), StoreError> {
     fs::create_dir_all(dir)?;
     let unfinished = dir.join(UNFINISHED);
-    match fs::remove_file(&unfinished) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
-        Ok(()) | Err(_) => {}
-    }
-    let database = backend::database(file(&unfinished, true)?, CACHE_BYTES)?;
+    fs::write(&unfinished, EMPTY_TABLES)?;
+    let database = backend::open(&unfinished, CACHE_BYTES)?;
     let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     {
-        WriteTables::open(&transaction)?;
         let mut meta = transaction.open_table(META)?;
         meta.insert(META_FORMAT, [FORMAT].as_slice())?;
         meta.insert(META_CLUSTER, cluster_id.as_slice())?;
@@ -432,14 +414,14 @@ impl StoreReader {
                 let mut found = Vec::new();
                 for run in runs {
                     let (first, last) = (run_key(run, digest, 0), run_key(run, digest, u64::MAX));
-                    found.extend(numbers(table.range::<&HashKey>(&first..=&last)?)?);
+                    found.extend(numbers(table.range(&first..=&last)?)?);
                 }
                 Ok(found)
             }
             InvoiceLookup::Htlc(htlc) => {
                 let (first, last) = (key_of(htlc, 0), key_of(htlc, u64::MAX));
                 let table = self.transaction.open_table(HTLCS)?;
-                numbers(table.range::<&HtlcKey>(&first..=&last)?)
+                numbers(table.range(&first..=&last)?)
             }
         }
     }
@@ -452,10 +434,10 @@ impl StoreReader {
         while let Some((key, ())) = next.map(|(key, value)| (*key.value(), value.value())) {
             let (channel, _) = htlc_of(&key);
             let end = htlc_key(channel, u64::MAX, u64::MAX);
-            if let Some(last) = table.range::<&HtlcKey>(&key..=&end)?.next_back() {
+            if let Some(last) = table.range(&key..=&end)?.next_back() {
                 channels.insert(channel, htlc_of(last?.0.value()).1);
             }
-            next = table.range::<&HtlcKey>((Bound::Excluded(&end), Bound::Unbounded))?.next().transpose()?;
+            next = table.range((Bound::Excluded(&end), Bound::Unbounded))?.next().transpose()?;
         }
         Ok(channels)
     }
@@ -465,7 +447,7 @@ impl StoreReader {
         let table = self.transaction.open_table(HASHES)?;
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let (mut digests, mut last) = (Vec::with_capacity(most), None);
-        for entry in table.range::<&HashKey>((start, Bound::Unbounded))?.take(most) {
+        for entry in table.range((start, Bound::Unbounded))?.take(most) {
             let (key, _) = entry?;
             digests.push(digest_in(key.value()));
             last = Some(*key.value());

@@ -56,6 +56,19 @@ fn synced_records_survive_a_crash_and_the_rest_can_be_appended_again() {
 }
 
 #[test]
+fn a_new_archive_has_the_type_names_of_its_format() {
+    let (dir, archive, _) = archive_with(100);
+    drop(archive);
+    let bytes = fs::read(file(dir.path())).unwrap();
+    // The byte before a name is redb's class of the type. redb 3.1 panics at a class above 3.
+    for name in ["[u8;32]", "[u8;28]", "(u8,u64)", "(u32,u8,u64)"] {
+        let named = bytes.windows(name.len() + 1).filter(|window| window.ends_with(name.as_bytes()));
+        let classes: std::collections::BTreeSet<u8> = named.map(|window| window[0]).collect();
+        assert_eq!(classes, [1].into(), "{name}");
+    }
+}
+
+#[test]
 fn close_persists_all_records_and_later_calls_fail() {
     let (dir, archive, mut maker) = archive_with(20_000);
     archive.close();
@@ -375,7 +388,7 @@ fn htlcs_with_colliding_index_keys_resolve_to_their_own_invoices() {
         let [mut new] = <[_; 1]>::try_from(maker.make(1)).unwrap();
         let ArchiveRecord::Invoice(archived) = &mut new.record else { panic!("no invoice") };
         archived.htlcs[0].key = CircuitKey { node, chan_id: 1, htlc_id: 1 };
-        new.bytes = postcard::to_stdvec(&new.record).unwrap();
+        new.bytes = postcard::to_vec(&new.record).unwrap();
         new
     });
     archive.append(records.to_vec()).unwrap();

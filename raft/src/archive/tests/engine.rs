@@ -1,10 +1,8 @@
 //! Tests of the crash safety that the archive needs from redb.
 
-use crate::archive::disk::backend::SizeSyncingBackend;
 use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase as _, ReadableTableMetadata as _, StorageBackend, TableDefinition};
 use std::fs;
-use std::io;
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -28,29 +26,29 @@ fn at(offset: u64) -> usize {
 }
 
 impl StorageBackend for PowerCutBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(u64::try_from(self.0.lock().bytes.len()).unwrap())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         out.copy_from_slice(&self.0.lock().bytes[at(offset)..][..out.len()]);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         let mut file = self.0.lock();
         file.bytes.resize(at(len), 0);
         file.durable_len = file.durable_len.min(at(len));
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         let mut file = self.0.lock();
         file.durable_len = file.bytes.len();
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         let mut file = self.0.lock();
         file.bytes[at(offset)..][..data.len()].copy_from_slice(data);
         if offset == 0 && file.durable_len > 0 {
@@ -61,11 +59,10 @@ impl StorageBackend for PowerCutBackend {
     }
 }
 
-/// Tests the guarantee of [`SizeSyncingBackend`].
 #[test]
 fn committed_transactions_survive_a_power_cut_while_the_file_grows() {
     let recorder = PowerCutBackend::default();
-    let database = Database::builder().create_with_backend(SizeSyncingBackend(recorder.clone())).unwrap();
+    let database = Database::builder().create_with_backend(recorder.clone()).unwrap();
     // Ignore power cuts during creation, because the file only gets its final name once it is complete.
     recorder.0.lock().left.clear();
     let mut committed = 0_u64;

@@ -46,7 +46,7 @@ impl RecordGenerator {
     }
 
     pub(super) fn record(&mut self, record: ArchiveRecord) -> NewRecord {
-        let bytes = postcard::to_stdvec(&record).unwrap();
+        let bytes = postcard::to_vec(&record).unwrap();
         self.tip.hash = roll(&self.tip.hash, &bytes);
         let number = self.tip.next;
         self.tip.next += 1;

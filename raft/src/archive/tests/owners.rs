@@ -117,7 +117,7 @@ fn a_missing_owner_index_is_damage_only_if_the_archive_has_an_owned_record() {
 fn a_payment_with_its_owner_in_the_extension_is_found_by_that_owner() {
     on_both(|archive, maker, settle| {
         let frozen = ArchiveRecord::Payment(Box::new(OutgoingPayment { root_key: 0, ..payment(1, 5) }));
-        let bytes = [postcard::to_stdvec(&frozen).unwrap(), vec![1, 4, 2, 1, 1]].concat();
+        let bytes = [postcard::to_vec(&frozen).unwrap(), vec![1, 4, 2, 1, 1]].concat();
         let (record, hash_after) =
             (ArchiveRecord::Payment(Box::new(payment(1, 5))), roll(&maker.tip.hash, &bytes));
         archive.append(vec![NewRecord { number: 0, bytes, hash_after, record: record.clone() }]).unwrap();

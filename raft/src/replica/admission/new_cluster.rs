@@ -18,8 +18,8 @@ use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
 use openraft::BasicNode;
 use parking_lot::Mutex;
-use rand::TryRngCore as _;
-use rand::rngs::OsRng;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -308,7 +308,7 @@ impl BootstrapState {
             return refused(RefusalKind::Invalid, text);
         }
         let mut id = [0; 16];
-        if OsRng.try_fill_bytes(&mut id).is_err() {
+        if SysRng.try_fill_bytes(&mut id).is_err() {
             return refused(RefusalKind::NotYet, "the operating system's random number generator failed");
         }
         tracing::warn!(order = hex::encode(id), "an operator confirmed that this cluster is new");

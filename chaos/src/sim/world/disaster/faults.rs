@@ -13,7 +13,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::recovery::RestoreGap;
 use mux_raft::types::NodePubkey;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::collections::BTreeSet;

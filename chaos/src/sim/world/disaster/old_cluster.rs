@@ -9,7 +9,7 @@ use crate::sim::world::load::ProposalRecord;
 use crate::sim::world::replica_host::ReplicaHost;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::types::{CircuitKey, LogIndex, NodePubkey};
-use muxd::restore::Recovered;
+use muxd_server::restore::Recovered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -13,10 +13,10 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::ReplicaId;
-use muxd::restore::{JournalSources, Recovered, RecoveryOptions};
+use muxd_server::restore::{JournalSources, Recovered, RecoveryOptions};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

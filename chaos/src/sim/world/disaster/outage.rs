@@ -7,7 +7,7 @@ use crate::sim::host::CrashKind;
 use mux_proto::lndsim::v1::{SetStageLimitRequest, Stage};
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FinalState, Htlc, Verdict};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use std::time::Duration;
 

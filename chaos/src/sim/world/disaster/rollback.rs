@@ -9,7 +9,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::machine::history::Head;
 use mux_raft::suspension::SuspensionState;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use mux_raft::archive::FoundInvoice;
 use mux_raft::clock::Clock as _;
 use mux_raft::types::{PaymentHash, Preimage, ReplicaId};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;

@@ -11,7 +11,7 @@ use mux_proto::lndsim::v1::{
     Stage, force_close_request::Commitment,
 };
 use mux_raft::types::{BlockHeight, Preimage};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::ops::RangeInclusive;

@@ -19,7 +19,7 @@ use super::{
 };
 use mux_proto::lnrpc::ChannelPoint;
 use mux_raft::types::{PaymentHash, Preimage};
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 
 /// The number of blocks after its resolution at which CLN forgets a channel. Real CLN waits for 100.

@@ -13,7 +13,7 @@ use mux_proto::{
     },
     lnrpc::{PendingUpdate, channel_event_update as event},
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use sha2::{Digest as _, Sha256};
 
 impl Core {

@@ -99,7 +99,7 @@ impl Journal {
 fn encode(records: &[Record]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for record in records {
-        let record = postcard::to_stdvec(record).expect("serializing a record should not fail");
+        let record = postcard::to_vec(record).expect("serializing a record should not fail");
         let len = u32::try_from(record.len()).expect("a record should be smaller than 4 GiB");
         bytes.extend(len.to_le_bytes());
         bytes.extend(record);

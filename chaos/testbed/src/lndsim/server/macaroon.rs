@@ -4,7 +4,7 @@ use std::path::Path;
 
 use hex::FromHexError;
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng as _, rngs::StdRng};
+use rand::{Rng, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tonic::{Status, metadata::MetadataMap};
 
 use super::{caveats, paying, running::StartError};

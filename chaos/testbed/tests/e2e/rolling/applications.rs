@@ -6,8 +6,8 @@ use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::{ApplicationId, PaymentHash};
 use mux_testbed::cluster::{CommandOutput, ReplicaClient};
 use mux_testbed::payer::PaymentPlan;
-use muxd::keys::{ClusterKeys, ClusterSeed};
-use muxd::macaroon::{Bakery, Permission, Standard};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_replica::macaroon::{Bakery, Permission, Standard};
 use tonic::Code;
 
 const SHOP_ID: &str = "5eed0001";

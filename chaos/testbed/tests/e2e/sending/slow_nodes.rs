@@ -6,8 +6,8 @@ use mux_proto::lndsim::v1::{SetPayingRequest, StopChainBackendRequest};
 use mux_proto::routerrpc::{SendPaymentRequest, router_client::RouterClient};
 use mux_testbed::cluster::Lnd;
 use mux_testbed::lndsim::payee::{ForeignInvoice, RouteResult};
-use muxd::NodeWiring;
-use muxd::lnd::EndpointConfig;
+use muxd_front_node::EndpointConfig;
+use muxd_replica::NodeWiring;
 use std::fs::{DirEntry, read_dir, read_to_string};
 use tonic::{Code, Request};
 

@@ -7,7 +7,7 @@ use mux_proto::invoicesrpc::{CancelInvoiceMsg, LookupInvoiceMsg, SettleInvoiceMs
 use mux_proto::lnrpc::{self as api, Invoice, InvoiceSubscription, invoice::InvoiceState};
 use mux_raft::types::Preimage;
 use prost::Message as _;
-use rand::{Rng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 use std::collections::HashMap;
 
 const KINDS: [Kind; 3] = [Kind::OwnPreimage, Kind::GivenPreimage, Kind::Hold];

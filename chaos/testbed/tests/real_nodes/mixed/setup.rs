@@ -3,7 +3,7 @@
 use super::super::{Backend, CAPACITY, Cln, Network, PAYER, SendPayment, TIMEOUT, proxy, rpc, wait_until};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse};
 use mux_testbed::cluster::{CommandOutput, ProxyProcess, until};
-use muxd::cln::Scid;
+use muxd_cln::Scid;
 use serde_json::json;
 
 pub struct MixedNetwork {

@@ -3,7 +3,7 @@
 use super::super::{Backend, payments::hash_of, proxy, wait_until};
 use super::setup::MixedNetwork;
 use mux_proto::mux::v1::{AddInvoiceResponse, InvoiceState};
-use muxd::cln::Scid;
+use muxd_cln::Scid;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 

@@ -1,13 +1,13 @@
 //! Tests that a link deducts the inbound discount of an HTLC's channel from the fee of the route hint.
 
 use super::lnd::{TestLnd, until};
-use super::payments::{AMOUNT, CHANNEL, TIME, TestScreener, hash, htlc};
+use super::payments::{AMOUNT, CHANNEL, TIME, hash, htlc, start_links};
 use mux_proto::lndsim::v1::AddHtlcRequest;
 use mux_proto::routerrpc::ResolveHoldForwardAction::{self as Action, Fail, Settle};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
 use mux_testbed::lndsim::core::Command;
-use muxd::link::{LinkPhase, Links};
+use muxd_replica::link::{LinkPhase, Links};
 use std::sync::Arc;
 
 const FEE_MSAT: u32 = 1_000;
@@ -24,7 +24,7 @@ impl DiscountFixture {
     async fn start(lnd: TestLnd) -> Self {
         let (mut config, log) = (lnd.links_config(), Arc::new(LocalConsensus::new(1, TIME)));
         config.front_nodes[0].policy.fee_base_msat = FEE_MSAT;
-        let links = Links::start(config, Arc::clone(&log) as _, Arc::new(TestScreener::default()));
+        let links = start_links(config, Arc::clone(&log) as _);
         until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;
         lnd.until_channels_are_listed().await;
         Self { lnd, log, links }

@@ -2,7 +2,7 @@
 //! two lookups, or if the link moves.
 
 use super::lnd::{TestLnd, until};
-use super::payments::{AMOUNT, TIME, TestScreener, hash, htlc};
+use super::payments::{AMOUNT, TIME, hash, htlc, start_links};
 use super::takeover::ReplicaView;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, ForceCloseRequest, MineBlocksRequest, OpenChannelRequest, SetStageLimitRequest, Stage,
@@ -11,7 +11,7 @@ use mux_raft::consensus::Consensus;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::model::InvoiceState;
 use mux_testbed::lndsim::core::Command;
-use muxd::link::{LinkPhase, Links};
+use muxd_replica::link::{LinkPhase, Links};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -32,7 +32,7 @@ impl ClaimFixture {
     }
 
     async fn start_on(lnd: TestLnd, log: Arc<LocalConsensus>, replica: Arc<dyn Consensus>) -> Self {
-        let links = Links::start(lnd.links_config(), replica, Arc::new(TestScreener::default()));
+        let links = start_links(lnd.links_config(), replica);
         until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;
         Self { lnd, log, links }
     }

@@ -1,12 +1,18 @@
 //! Test HTLCs, and a screener that checks only the base fee. A payment is identified by the byte that fills its preimage.
 
 use mux_proto::lndsim::v1::AddHtlcRequest;
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
+use mux_raft::consensus::Consensus;
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::{FailReason, FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret, Preimage};
-use muxd::screen::{Failure, FrontNodeCode, RejectCause, ScreenContext, Screened, Screener};
+use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcRequest};
+use muxd_lightning::screen::{HtlcScreener, RejectCause, ScreenContext, Screened};
+use muxd_replica::NodeWiring;
+use muxd_replica::config::Security;
+use muxd_replica::definition::Definition;
+use muxd_replica::link::{Links, LinksConfig};
 use parking_lot::{Condvar, Mutex};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) const HEIGHT: u32 = 800;
@@ -46,19 +52,19 @@ impl TestScreener {
     }
 }
 
-impl Screener for TestScreener {
+impl HtlcScreener for TestScreener {
     fn may_be_ours(&self, scid: u64) -> bool {
         scid == SCID
     }
 
-    fn screen(&self, request: &ForwardHtlcInterceptRequest, context: &ScreenContext) -> Screened {
+    fn screen(&self, request: &HtlcRequest, context: &ScreenContext) -> Screened {
         if request.incoming_amount_msat
             < request.outgoing_amount_msat + u64::from(context.policy.fee_base_msat)
         {
             let failure = Failure::Code(FrontNodeCode::InvalidOnionKey);
             return Screened::Reject { failure, cause: RejectCause::IncomingAmount };
         }
-        let key = request.incoming_circuit_key.unwrap();
+        let key = request.id.unwrap();
         let payment = (0..=u8::MAX).find(|payment| request.payment_hash == hash(*payment).0[..]).unwrap();
         Screened::Offer(Box::new(ProposedHtlc {
             chan_id: key.chan_id,
@@ -82,7 +88,7 @@ impl Screener for TestScreener {
         }))
     }
 
-    fn failure(&self, _: &ForwardHtlcInterceptRequest, _: FailReason) -> Failure {
+    fn failure(&self, _: &HtlcRequest, _: FailReason) -> Failure {
         Failure::Code(FrontNodeCode::InvalidOnionKey)
     }
 
@@ -95,6 +101,12 @@ impl Screener for TestScreener {
         }
         Some(Preimage(secret.0))
     }
+}
+
+/// Starts the links with a [`TestScreener`].
+pub(super) fn start_links(config: LinksConfig, consensus: Arc<dyn Consensus>) -> Links {
+    let definition = Definition::without_key(config.definition(&Security::default()));
+    Links::start(config, definition, consensus, Arc::new(TestScreener::default()), NodeWiring::default())
 }
 
 /// Returns an HTLC that pays the virtual node.

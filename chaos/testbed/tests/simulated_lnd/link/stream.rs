@@ -14,9 +14,11 @@ use mux_raft::local::{LocalConsensus, SimulatedOutcome};
 use mux_raft::machine::Command;
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, InvoiceState, LND_INTERCEPT_DELTA};
 use mux_testbed::lndsim::{Config, core::Command as LndCommand};
-use muxd::NodeWiring;
-use muxd::link::{LinkPhase, LinkTiming, Links, LinksConfig};
-use muxd::lnd::VerifiedNodes;
+use muxd_front_node::VerifiedNodes;
+use muxd_replica::NodeWiring;
+use muxd_replica::config::Security;
+use muxd_replica::definition::Definition;
+use muxd_replica::link::{LinkPhase, LinkTiming, Links, LinksConfig};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -54,7 +56,8 @@ fn link_with(lnd: &TestLnd, mut config: LinksConfig) -> LinkFixture {
     let log = Arc::new(LocalConsensus::new(1, TIME));
     let screener = Arc::new(TestScreener::default());
     let wiring = NodeWiring { met: VerifiedNodes::kept_in(lnd.node.dir()), ..NodeWiring::default() };
-    let links = Links::start_with(config, Arc::clone(&log) as _, Arc::clone(&screener) as _, wiring);
+    let definition = Definition::without_key(config.definition(&Security::default()));
+    let links = Links::start(config, definition, Arc::clone(&log) as _, Arc::clone(&screener) as _, wiring);
     LinkFixture { lnd: lnd.clone(), log, screener, links }
 }
 

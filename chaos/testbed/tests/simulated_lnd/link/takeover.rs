@@ -1,7 +1,7 @@
 //! Tests the handover of a front node's interceptor stream between two replicas.
 
 use super::lnd::{TIMEOUT, TestLnd, until};
-use super::payments::{TIME, TestScreener, htlc};
+use super::payments::{TIME, htlc, start_links};
 use mux_proto::routerrpc::ResolveHoldForwardAction::Settle;
 use mux_raft::consensus::{
     Committed, Consensus, Member, ProposeError, RaftStatus, StateCell, TakeoverRequests,
@@ -11,7 +11,7 @@ use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use mux_raft::types::{LogIndex, NodePubkey, ReplicaId};
 use mux_testbed::lndsim::core::Command as LndCommand;
-use muxd::link::{LinkPhase, Links};
+use muxd_replica::link::{LinkPhase, Links};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -187,7 +187,7 @@ impl TakeoverFixture {
     }
 
     fn start_as(&mut self, id: ReplicaId, view: Arc<ReplicaView>) {
-        let links = Links::start(self.lnd.links_config(), view, Arc::new(TestScreener::default()));
+        let links = start_links(self.lnd.links_config(), view);
         self.links.insert(id, links);
     }
 

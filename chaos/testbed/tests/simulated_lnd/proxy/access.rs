@@ -5,9 +5,9 @@ use crate::support::{AuthenticatedChannel, SOON, WithMacaroon, channel_to, macar
 use mux_proto::lnrpc::{GetInfoRequest, lightning_client::LightningClient};
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::{Config, Server};
-use muxd::NodeWiring;
-use muxd::lnd::EndpointConfig;
-use muxd::proxy::{ListenerKind, Service};
+use muxd_front_node::EndpointConfig;
+use muxd_proxy::{ListenerKind, Service};
+use muxd_replica::NodeWiring;
 use tokio_util::sync::CancellationToken;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status};

@@ -8,8 +8,8 @@ use mux_proto::lnrpc::{ChannelEventSubscription, ChannelEventUpdate, lightning_c
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::core::Command;
 use mux_testbed::lndsim::{Config, RunningNode, Server};
-use muxd::proxy::Proxy;
 use muxd_front_node::FEWER_EVENTS;
+use muxd_proxy::Proxy;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};

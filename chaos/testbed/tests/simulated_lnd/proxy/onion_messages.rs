@@ -6,7 +6,7 @@ use mux_proto::mux::proxy::v1::onion_message_service_client::OnionMessageService
 use mux_proto::mux::proxy::v1::{ExchangeRequest, FindMessageRouteRequest, SendMessageRequest};
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::{Config, RunningNode, Server};
-use muxd::proxy::Proxy;
+use muxd_proxy::Proxy;
 use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
 

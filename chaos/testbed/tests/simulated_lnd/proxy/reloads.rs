@@ -3,9 +3,9 @@
 use super::standby::{TIMEOUT, start};
 use futures::future::join_all;
 use mux_proto::routerrpc::SendPaymentRequest;
-use muxd::NodeWiring;
 use muxd_common::macaroon::Macaroon;
 use muxd_front_node::{EndpointConfig, PaymentClient, TAG_RECORD, is_refusal};
+use muxd_replica::NodeWiring;
 use std::cell::Cell;
 
 const RELOADS: usize = 10;

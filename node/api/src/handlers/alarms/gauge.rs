@@ -50,7 +50,6 @@ impl AlarmGauge {
 
 impl Context {
     /// Applies the thresholds, and starts the task that runs the checks for the gauge.
-    #[doc(hidden)]
     pub fn export_alarms(
         self: &Arc<Self>,
         monitoring: Monitoring,

@@ -53,7 +53,6 @@ impl InspectionService for ConsoleApi {
 
 impl Context {
     /// Records the elections, link moves and outages since the previous call.
-    #[doc(hidden)]
     pub fn record_cluster_events(&self) {
         let raft = self.consensus.status().borrow().clone();
         let gone = self.consensus.gone().borrow().clone();

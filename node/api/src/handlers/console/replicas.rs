@@ -53,7 +53,6 @@ impl Context {
     }
 
     /// Tells the reachable replicas that this one is shutting down, so that they expect its absence.
-    #[doc(hidden)]
     pub async fn announce_shutdown(&self) {
         let id = self.consensus.status().borrow().id;
         self.alarm_history.lock().heard(id, true, self.wiring.clock.monotonic());

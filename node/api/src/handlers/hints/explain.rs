@@ -51,7 +51,6 @@ impl RouteHintService for RouteHints {
 
 impl Context {
     /// Updates the gauges of the largest receivable payment.
-    #[doc(hidden)]
     pub fn record_receivable(&self) {
         let facts = self.node_facts();
         let receivable = self.read_cluster(|state| receivable(state, &facts, self.config.invoices.hints));

@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 impl Context {
     /// Lets the API use onion messages. The caller must tick the result.
-    #[doc(hidden)]
     pub fn serve_offers(self: &Arc<Self>, proxies: Arc<dyn MessageProxies>) -> Arc<OfferMessenger> {
         let setup = MessengerSetup {
             consensus: self.consensus(),
@@ -30,7 +29,6 @@ impl Context {
     }
 
     /// Leaves new invoice requests to other replicas.
-    #[doc(hidden)]
     pub fn drain_offers(&self) {
         if let Some(messenger) = self.offers.get() {
             messenger.begin_drain();

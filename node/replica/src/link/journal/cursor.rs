@@ -68,7 +68,6 @@ impl Cursor {
 
 /// Returns the log time of a receipt journal's cursor, if it is older than the state, and the state lacks its event. Version 0.9.0
 /// refused such a node after a rollback, and left no other trace there. Blocks.
-#[doc(hidden)]
 pub fn lacked_event_ms(
     (state, archive): (&State, &dyn Archive),
     cursor: &[u8],
@@ -84,7 +83,6 @@ pub fn lacked_event_ms(
 }
 
 /// Returns the log time from which a journal with this cursor has its newest head, if a cluster with this seed wrote it.
-#[doc(hidden)]
 pub fn tail_ms(cursor: &[u8], key: &JournalKey) -> Option<LogTimeMs> {
     // A receipt is read from the state before the cursor that follows it.
     Cursor::decode(cursor, key).map(|cursor| cursor.time_ms.saturating_sub(1_000))

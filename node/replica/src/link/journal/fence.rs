@@ -23,7 +23,6 @@ const WAITING_REMEMBERED: Duration = Duration::from_secs(60);
 
 /// What a replica last learned about a front node's fence.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub enum FenceView {
     /// The replica is not connected, or the proxy has not responded yet.
     #[default]

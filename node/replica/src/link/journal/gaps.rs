@@ -10,7 +10,6 @@ pub(super) const BEFORE_FIRST_EVENT_MS: LogTimeMs = 1;
 
 /// Returns whether the gap may hide a payment that was decided at or after `since_ms`. `can_bypass` says whether the
 /// replicas have an endpoint of the node without a journal.
-#[doc(hidden)]
 pub fn gap_matters(gap: &JournalGap, since_ms: LogTimeMs, can_bypass: bool) -> bool {
     (gap.covered_after_ms == 0 || gap.covered_after_ms >= since_ms)
         && (can_bypass || gap.kind() != Kind::SlotNotHeld)
@@ -19,12 +18,10 @@ pub fn gap_matters(gap: &JournalGap, since_ms: LogTimeMs, can_bypass: bool) -> b
 
 /// Returns whether a cluster that had not used the node closed the gap after `since_ms`, by the proxy's clock. Such a
 /// cluster may have been bootstrapped after the one that made a backup was lost, so its log time does not date the gap.
-#[doc(hidden)]
 pub fn is_late_bootstrap(gap: &JournalGap, since_ms: LogTimeMs, can_bypass: bool) -> bool {
     gap.covered_after_ms == BEFORE_FIRST_EVENT_MS && gap.to_ms > since_ms && gap_matters(gap, 0, can_bypass)
 }
 
-#[doc(hidden)]
 pub fn gap_cause(gap: &JournalGap) -> &'static str {
     match gap.kind() {
         Kind::NotStarted => "the journal did not exist yet",

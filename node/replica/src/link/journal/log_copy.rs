@@ -51,13 +51,11 @@ pub(super) fn owns_link(source: &ReceiptSource) -> bool {
 }
 
 /// Returns the generation and the last entry of a copy, if a cluster with this seed wrote it.
-#[doc(hidden)]
 pub fn log_position(status: &JournalStatus, key: &JournalKey) -> Option<(u64, LogIndex)> {
     Cursor::decode(&status.cursor, key).map(|cursor| (cursor.generation, cursor.after))
 }
 
 /// Asks each of these nodes' proxies once, and returns whether one's copy has this entry.
-#[doc(hidden)]
 pub async fn is_copied(views: impl Iterator<Item = FrontNodeView>, entry: LogIndex) -> bool {
     any_copy(views, |client| async move { client.has_log_entry(entry).await.unwrap_or(false) }).await
 }
@@ -98,7 +96,6 @@ async fn any_copy<F: Future<Output = bool> + Send + 'static>(
 /// Clears `needs_backup` of a copy that only began after the last backup, as that of a new front node does, while
 /// another copy of the same log has the entries in between. A restore merges the copies, but each proxy knows only its own.
 /// This only spares the operator an alarm. The flag of each copy says whether its link is live, so that it is being written.
-#[doc(hidden)]
 pub fn excuse_late_copies(copies: Vec<(&mut JournalStatus, bool)>) {
     let (short, others): (Vec<_>, Vec<_>) = copies.into_iter().partition(|(copy, _)| copy.needs_backup);
     for (copy, _) in short {

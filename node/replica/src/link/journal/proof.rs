@@ -34,13 +34,11 @@ const UNUSED_IDS: u64 = 4;
 type HtlcId = (u64, u64);
 
 /// Returns whether the gap only says that no proxy was using the journal.
-#[doc(hidden)]
 pub fn is_provable(gap: &JournalGap) -> bool {
     matches!(gap.kind(), Kind::Crashed | Kind::Unused)
 }
 
 /// The recent HTLCs of one front node that a restored cluster knows.
-#[doc(hidden)]
 pub struct KnownHtlcs {
     node: NodePubkey,
     /// The HTLCs whose outcome the cluster has, or will look up.

@@ -5,6 +5,10 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+/// The error of postcard for a slice that it cannot decode.
+pub(in crate::machine) type PostcardError =
+    postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
+
 /// The reason why a record, a command or its extension cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -13,7 +17,7 @@ pub enum DecodeError {
     UnknownTag(u32),
     /// The bytes are not a valid encoding.
     #[error(transparent)]
-    Malformed(#[from] postcard::Error),
+    Malformed(#[from] PostcardError),
     /// The values break a rule of the format.
     #[error("{0}")]
     Invalid(&'static str),
@@ -45,13 +49,12 @@ impl TaggedFields {
 }
 
 pub(in crate::machine) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("serializing a record should not fail")
+    postcard::to_vec(value).expect("serializing a record should not fail")
 }
 
 /// Decodes a value that fills `bytes`.
 pub(in crate::machine) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let (value, rest) = postcard::take_from_bytes::<T>(bytes)?;
-    if rest.is_empty() { Ok(value) } else { Err(DecodeError::Invalid("unexpected trailing bytes")) }
+    Ok(postcard::from_bytes_exact(bytes)?)
 }
 
 /// Defines a struct whose fields are written as `tag => name: Type`, and its conversion to and from [`TaggedFields`].

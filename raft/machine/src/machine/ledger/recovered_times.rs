@@ -14,14 +14,12 @@ use std::collections::BTreeMap;
 
 impl State {
     /// Returns the incoming payments that a lost cluster may have booked, each with the time that its rows will get.
-    #[doc(hidden)]
     #[must_use]
     pub fn unreported_invoices(&self) -> &BTreeMap<PaymentHash, LogTimeMs> {
         &self.ledger.unreported
     }
 
     /// Returns the time of an outgoing payment's row, if the payment ended during a reconciliation.
-    #[doc(hidden)]
     #[must_use]
     pub fn recovered_payment_ms(&self, hash: &PaymentHash) -> Option<LogTimeMs> {
         self.ledger.sent_at_ms.get(hash).copied()
@@ -29,7 +27,6 @@ impl State {
 
     /// Dates the payments with an undetermined part. `latest_ms` is the time of the last record that the restore has read. A
     /// complete journal would have the final receipt of a payment that had ended well before that.
-    #[doc(hidden)]
     pub fn date_undetermined_invoices(&mut self, latest_ms: LogTimeMs) {
         let Some(restored) = self.restored().filter(|_| self.feature_level() >= level::LEDGER) else {
             return;

@@ -29,14 +29,13 @@ impl OfferPayment {
     pub fn encode(&self) -> Vec<u8> {
         let mut short = self.clone();
         short.note.truncate(self.note.floor_char_boundary(NOTE_BYTES_MAX));
-        postcard::to_stdvec(&short).expect("serializing an offer's payment should not fail")
+        postcard::to_vec(&short).expect("serializing an offer's payment should not fail")
     }
 
     /// Decodes the result of [`Self::encode`].
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (payment, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
-        (rest.is_empty() && payment.note.len() <= NOTE_BYTES_MAX).then_some(payment)
+        postcard::from_bytes_exact::<Self>(bytes).ok().filter(|payment| payment.note.len() <= NOTE_BYTES_MAX)
     }
 }
 

@@ -102,7 +102,6 @@ impl Recovery {
 impl State {
     /// Returns whether an earlier generation may have accepted this HTLC, which the state lacks: it is pending, or its
     /// payment had begun in the backup.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_lack_accepted_htlc(&self, key: &CircuitKey, hash: PaymentHash) -> bool {
         let began_before = |time_ms| self.sets_of(&hash).any(|set| set.started_at_ms <= time_ms);
@@ -111,7 +110,6 @@ impl State {
     }
 
     /// Returns whether a journal or this node can still show that an earlier generation accepted an HTLC of this payment.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_earlier_htlcs(&self, node: &NodePubkey, hash: PaymentHash) -> bool {
         self.recovery.awaits_check(node) || self.recovery.awaits_fenced_settle(self.nodes(), hash)

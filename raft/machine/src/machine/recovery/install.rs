@@ -17,18 +17,15 @@ use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
 /// An `add_index`, a `decision_index` and a `settle_index`.
-#[doc(hidden)]
 pub type InvoiceNumbers = [u64; 3];
 
 impl State {
-    #[doc(hidden)]
     pub fn last_numbers(&self) -> InvoiceNumbers {
         [self.core.last_add_index, self.core.last_decision_index, self.core.last_settle_index]
     }
 
     /// Replaces the backup's version of an unfinished invoice, if any, with that of a later receipt. Returns the records
     /// to append to the archive.
-    #[doc(hidden)]
     pub fn install_receipt(&mut self, receipt: Receipt, former: Option<Invoice>) -> Vec<NewRecord> {
         let is_open = |invoice: &Invoice| invoice.state == InvoiceState::Open;
         if is_open(&receipt.invoice) && former.as_ref().is_some_and(is_open) {
@@ -108,7 +105,6 @@ impl State {
     }
 
     /// Appends an event whose sequence number is the highest so far. Returns the records to append to the archive.
-    #[doc(hidden)]
     pub fn install_event(&mut self, event: Event, owner: Option<ApplicationId>) -> Vec<NewRecord> {
         let mut step = ApplyEffects::default();
         self.core.last_event = event.sequence;
@@ -120,7 +116,6 @@ impl State {
     }
 
     /// Turns the state into that of a new cluster, whose invoices continue after `numbers`, and its events after `base`.
-    #[doc(hidden)]
     pub fn begin_generation(
         &mut self,
         (base, mark): (u64, RestoreMark),
@@ -147,7 +142,6 @@ impl State {
     }
 
     /// Records the gaps, in addition to the unaccepted ones of an earlier restore, and the front nodes to check.
-    #[doc(hidden)]
     pub fn set_gaps(&mut self, gaps: Vec<RestoreGap>, cursors: BTreeMap<NodePubkey, Vec<Vec<u8>>>) {
         if self.recovery.are_gaps_accepted {
             self.recovery.earlier_gaps.append(&mut self.recovery.gaps);
@@ -159,7 +153,6 @@ impl State {
     }
 
     /// Emits the final event of a recovered payment again. Returns the records to append to the archive.
-    #[doc(hidden)]
     pub fn announce(
         &mut self,
         hash: PaymentHash,

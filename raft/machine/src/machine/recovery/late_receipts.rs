@@ -15,7 +15,6 @@ const GAPS_MAX: usize = 100;
 
 impl Invoice {
     /// Returns whether two versions of an invoice have a part in common.
-    #[doc(hidden)]
     pub fn is_same_payment(&self, other: &Self) -> bool {
         self.set.as_ref().zip(other.set.as_ref()).is_some_and(|(one, two)| !one.parts.is_disjoint(&two.parts))
     }

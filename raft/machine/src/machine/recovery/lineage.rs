@@ -49,7 +49,6 @@ pub(in crate::machine) struct Lineage {
 
 /// What a restore found out at the proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Takeover {
     pub token: FenceToken,
     /// The front nodes whose journals could not be read.
@@ -149,7 +148,6 @@ impl State {
     }
 
     /// Records how many payments the unread journals must supply.
-    #[doc(hidden)]
     pub const fn expect_late_payments(&mut self, count: u64) {
         self.recovery.lineage.missing_payments = count;
     }
@@ -180,7 +178,6 @@ impl State {
 
     /// Returns the time from which outgoing payments may be missing, unless they are reconciled. The backup of a cluster
     /// that was not reconciled also lacks those since the earlier backup.
-    #[doc(hidden)]
     #[must_use]
     pub fn unreconciled_since_ms(&self) -> Option<LogTimeMs> {
         let restored = self.restored().filter(|_| self.needs_payment_reconciliation())?;
@@ -194,7 +191,6 @@ impl State {
     }
 
     /// Records a restore of this state. Call it before anything else changes the state.
-    #[doc(hidden)]
     pub fn begin_lineage(&mut self, takeover: Takeover) {
         let Takeover { token, unread, unresolved, mut complete_payers, front_nodes, signed_nodes, payers } =
             takeover;
@@ -229,7 +225,6 @@ impl State {
     }
 
     /// Lets a member of a restored cluster use an id that the earlier cluster had retired.
-    #[doc(hidden)]
     pub fn reinstate_replica(&mut self, replica: ReplicaId) {
         self.extended.retired_replicas.remove(&replica);
     }

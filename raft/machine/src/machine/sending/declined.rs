@@ -38,7 +38,6 @@ impl SendingHandler<'_> {
 
 impl State {
     /// Returns whether this budget has sent the hash, and was declined without a record.
-    #[doc(hidden)]
     #[must_use]
     pub fn was_declined(&self, root_key: u64, hash: &PaymentHash) -> bool {
         self.shares.declined.get(&root_key).is_some_and(|declined| declined.contains(&hash.into()))

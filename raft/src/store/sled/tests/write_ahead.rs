@@ -1,6 +1,6 @@
 use super::super::write_ahead::{FILE_NAME, SLOT_BYTES, SLOTS};
 use super::*;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 fn opened_ahead(dir: &TempDir) -> SledEngine {
     let (mut engine, _) = reopen(dir);
