@@ -128,6 +128,7 @@ async fn readyz_gives_the_reasons_for_a_failure_and_lists_all_checks_if_verbose(
 async fn every_exported_metric_has_a_help_line() {
     let pages = TestServer::start().await;
     let log = LocalConsensus::new(1, NOW_MS);
+    log.commit(Command::raise_feature_level(), None);
     let policy = FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
     log.commit(Command::PutFrontNode { node: NodePubkey([2; 33]), alias: "alice".into(), policy }, None);
     Sampler::default().sample(|reader| log.state().read(|state| reader(state)), NOW_MS);

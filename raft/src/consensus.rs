@@ -275,7 +275,7 @@ impl Member {
 /// The software version that a replica runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SoftwareVersion {
-    /// The `muxd` version. Empty if the replica is too old to report it.
+    /// The `muxd` version.
     pub version: String,
     /// The highest feature level that the replica supports.
     pub feature_level_max: u16,
@@ -283,9 +283,6 @@ pub struct SoftwareVersion {
 
 impl std::fmt::Display for SoftwareVersion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.version.as_str() {
-            "" => f.write_str("muxd older than 0.2.0"),
-            version => write!(f, "muxd {version}"),
-        }
+        write!(f, "muxd {}", self.version)
     }
 }

@@ -9,7 +9,8 @@
 //!   feature.
 //! * `testing`: an in-memory log engine and network for tests. Requires the `faults` feature.
 //! * [`archive`]: records that were moved out of the state. [`backup`]: backup files and restore.
-//! * [`members`]: cluster membership and the rules for changing it. `suspension`: stops a cluster with outdated data.
+//! * [`members`]: cluster membership and the rules for changing it. [`suspension`]: stops a cluster with outdated data.
+//! * [`floor`]: keeps a cluster at an old feature level from taking new work.
 //! * [`blocking`]: runs blocking work. [`beat`]: the shared tick of periodic tasks.
 //! * [`fault`]: fault injection points. [`mutant`]: deliberate bugs for mutation testing.
 //! * [`trace`]: trace context propagation. [`text_file`]: decoding of UTF-8 and UTF-16 text files.
@@ -28,6 +29,7 @@ mod damage;
 mod data_files;
 mod disk_waits;
 pub mod fault;
+pub mod floor;
 mod latch;
 #[cfg(feature = "faults")]
 pub mod local;

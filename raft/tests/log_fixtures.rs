@@ -68,7 +68,7 @@ use mux_raft::machine::FirewallChange;
 use mux_raft::machine::archive::NewRecord;
 use mux_raft::machine::command::{COMMAND_FORMAT, CancelScope, NewInvoice};
 use mux_raft::machine::model::{
-    FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy, InvoiceKind, InvoiceTerms,
+    FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy, InvoiceKind, InvoiceState, InvoiceTerms,
 };
 use mux_raft::machine::{
     Command, DeadLetter, DeliveryCursor, Envelope, LogPosition, RequestId, State, level,
@@ -424,6 +424,8 @@ async fn a_data_directory_of_an_old_version_starts_and_reaches_the_current_featu
         cluster.leader().await;
         eventually("the level rises", || cluster.status(1).feature_level == COMMAND_FORMAT).await;
         let committed = cluster.commit(1).await;
+        let before = FixtureReplayer::replay(level).state;
+        cluster.replica(1).state().read(|after| assert_keeps_promises(&before, after, level));
         cluster.stop(1).await;
         cluster.start_one(1).await;
         cluster.leader().await;
@@ -431,4 +433,18 @@ async fn a_data_directory_of_an_old_version_starts_and_reaches_the_current_featu
         assert!(cluster.replica(1).state().read(|state| state.applied()) >= committed.at);
     });
     futures::future::join_all(levels).await;
+}
+
+/// Checks that an upgrade has kept every decided settle, accepted hold invoice and payment in flight.
+fn assert_keeps_promises(before: &State, after: &State, level: u16) {
+    let settling = before.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
+    let held = write::HOLDS.iter().filter_map(|number| before.invoice(&support::hash(*number)));
+    let promised: Vec<_> = settling.chain(held.filter(|invoice| before.is_committed(&invoice.hash))).collect();
+    assert!(!promised.is_empty(), "level {level}");
+    for old in promised {
+        let new = after.invoice(&old.hash).unwrap();
+        assert_eq!((new.state, &new.set, &new.preimage), (old.state, &old.set, &old.preimage), "level {level}");
+    }
+    let in_flight = |state: &State| state.payments_in_flight().map(|one| one.hash).collect::<Vec<_>>();
+    assert_eq!(in_flight(after), in_flight(before), "level {level}");
 }

@@ -19,7 +19,7 @@ use crate::{
     provenance::Provenance,
 };
 use anyhow::{Context as _, Result, anyhow, ensure};
-use mux_raft::machine::level::FIRST;
+use mux_raft::machine::level::FLOOR;
 use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
 
 /// Timeout for incomplete HTLC sets, in milliseconds. It is shorter than the default so that timeouts occur during a
@@ -72,7 +72,9 @@ pub(super) async fn run(
     }
     let roster = ReplicaList::default();
     roster.set(&cluster);
-    let webhook = webhook(&cluster, site.here(), &roster, &progress).await?;
+    let webhook = WebhookCheck::start(site.here(), roster.clone(), progress.clone(), cluster.options().seed).await?;
+    // Wait now, because faults would delay the registration.
+    webhook.wait_registered().await;
     let mut engine = FaultEngine::new(cluster, site, roster.clone(), resources, progress.clone());
     let world =
         RunContext { roster, ledger: Arc::new(Ledger::default()), progress: progress.clone(), seed, webhook };
@@ -94,25 +96,6 @@ pub(super) async fn run(
     })
 }
 
-/// Starts the webhook receiver, and waits for its registration before the first fault if the feature level allows that.
-/// Returns `None` if the replicas run an external binary, which may not support webhooks or their settings.
-async fn webhook(
-    cluster: &Cluster,
-    ip: IpAddr,
-    roster: &ReplicaList,
-    progress: &ProgressLog,
-) -> std::io::Result<Option<WebhookCheck>> {
-    let options = cluster.options();
-    if options.start_as.binary.is_some() {
-        return Ok(None);
-    }
-    let webhook = WebhookCheck::start(ip, roster.clone(), progress.clone(), options.seed).await?;
-    if !options.start_as.is_old() {
-        // Wait now, because faults would delay the feature level upgrade that webhooks need.
-        webhook.wait_registered().await;
-    }
-    Ok(Some(webhook))
-}
 
 /// Creates the disk throttle if the slow-disk fault is selected and the host supports it.
 fn slow_disk(
@@ -144,7 +127,7 @@ fn keep(engine: &mut FaultEngine) {
 fn previous_version_options(arguments: &Arguments) -> StartOptions {
     match &arguments.previous {
         Some(binary) => StartOptions { binary: Some(binary.clone()), ..StartOptions::default() },
-        None => StartOptions { feature_level_max: Some(FIRST), ..StartOptions::default() },
+        None => StartOptions { feature_level_max: Some(FLOOR), ..StartOptions::default() },
     }
 }
 
@@ -243,12 +226,7 @@ async fn rounds(
     }
     let falsify = arguments.doctor.contains(&RecordToFalsify::Ledger);
     verdict::reconcile(engine, world, &mut verdict, falsify).await?;
-    match &world.webhook {
-        Some(webhook) => {
-            let last = watched.first().cloned().flatten();
-            webhook.judge(engine, last, &arguments.doctor, &mut verdict).await;
-        }
-        None => verdict.webhooks.left_out = Some("the previous muxd may not support webhooks".into()),
-    }
+    let last = watched.first().cloned().flatten();
+    world.webhook.judge(engine, last, &arguments.doctor, &mut verdict).await;
     Ok(verdict)
 }

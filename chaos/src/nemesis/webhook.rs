@@ -54,8 +54,6 @@ pub(super) struct WebhookCheck {
 /// Results of the webhook check.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct DeliveryStats {
-    /// The reason why the check was skipped, if it was.
-    pub(super) left_out: Option<String>,
     /// Number of invoice changes delivered to the receiver.
     told: usize,
     /// Number of duplicate deliveries.
@@ -68,15 +66,12 @@ pub(super) struct DeliveryStats {
 
 impl fmt::Display for DeliveryStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.left_out {
-            Some(why) => write!(f, "SKIPPED: webhooks: {why}"),
-            None => write!(
+        write!(
                 f,
                 "The webhook receiver got {} invoice changes and {} duplicates; it rejected {} deliveries \
                  and delayed {}.",
                 self.told, self.repeated, self.turned_away, self.kept_waiting
-            ),
-        }
+            )
     }
 }
 
@@ -123,18 +118,10 @@ impl WebhookCheck {
         doctor: &[RecordToFalsify],
         verdict: &mut RunResults,
     ) {
-        let is_any_old = engine.cluster.replicas.iter().any(|replica| replica.start_as.is_old());
-        if !is_any_old {
-            self.wait_registered().await;
-        }
+        self.wait_registered().await;
         let Some(registered) = *self.registered.borrow() else {
-            if is_any_old {
-                verdict.webhooks.left_out =
-                    Some("not supported, because a replica ran the old version until the end".into());
-            } else {
-                let evidence = format!("could not register a webhook within {REGISTER_MAX:?}");
-                verdict.violations.push(Violation { rule: "webhook_not_registered", evidence });
-            }
+            let evidence = format!("could not register a webhook within {REGISTER_MAX:?}");
+            verdict.violations.push(Violation { rule: "webhook_not_registered", evidence });
             return;
         };
         self.is_calm.store(true, Ordering::Relaxed);
@@ -180,7 +167,6 @@ impl WebhookCheck {
         let faults = faults.iter().map(ToString::to_string).chain(notes.wrong);
         verdict.violations.extend(faults.map(|evidence| Violation { rule: "webhook", evidence }));
         verdict.webhooks = DeliveryStats {
-            left_out: None,
             told: notes.told.len(),
             repeated: notes.repeated,
             turned_away: notes.turned_away,

@@ -13,14 +13,13 @@ mod otlp_support;
 mod payments;
 
 use lnd::{TIMEOUT, TestLnd, until};
-use mux_raft::local::LocalConsensus;
 use muxd_replica::config::Config;
 use muxd_replica::init::{ClusterPlan, write_cluster};
 use muxd_replica::link::LinkPhase;
 use muxd_replica::telemetry::init_logs;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
-use payments::{AMOUNT, TIME, hash, htlc, start_links};
+use payments::{new_log, AMOUNT, TIME, hash, htlc, start_links};
 use std::sync::Arc;
 
 /// The byte that fills the preimage of the two-part payment.
@@ -43,7 +42,7 @@ async fn each_htlc_is_a_span_in_its_payments_trace_from_interception_to_response
     ];
     let telemetry = init_logs(&Config::parse(&files.replicas[0].config, &settings).unwrap()).unwrap();
     let lnd = TestLnd::start().await;
-    let (config, log) = (lnd.links_config(), Arc::new(LocalConsensus::new(1, TIME)));
+    let (config, log) = (lnd.links_config(), new_log());
     let links = start_links(config, log);
     until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;
 

@@ -168,10 +168,8 @@ impl Sender {
         records::tag_of(record).filter(|tag| !self.nodes().is_some_and(|nodes| nodes.key.is_foreign_tag(tag)))
     }
 
-    /// Replicas before 0.9.0 would give the webhooks of a payment with a signed tag other ids.
     fn new_tag(&self) -> AttemptTag {
-        let nodes = self.nodes().filter(|_| self.read(State::feature_level) >= level::LINEAGE);
-        nodes.map_or_else(|| AttemptTag(rand::random()), |nodes| nodes.key.sign_tag(rand::random()))
+        self.nodes().map_or_else(|| AttemptTag(rand::random()), |nodes| nodes.key.sign_tag(rand::random()))
     }
 
     /// Returns the latest payment with this hash in the applied state, whichever application sent it.

@@ -7,6 +7,7 @@ mod descriptions;
 mod ending;
 mod events;
 mod failures;
+mod floor;
 mod invoices;
 mod limits;
 mod lnd;

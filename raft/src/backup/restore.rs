@@ -199,6 +199,7 @@ fn fill_archive(
         let append = |records| archive.wait_for_room().and_then(|()| archive.append(records));
         reader::read(backup, append)?;
         let voided = convert(state, &archive, dir)?;
+        state.raise_to_floor();
         let tip = state.archive_tip();
         archive.sync(tip.next).and_then(|()| archive.check(tip)).map_err(failed)?;
         Ok(voided)
@@ -234,7 +235,7 @@ fn write_members(
             SnapshotFile::write(&snapshots.unfinished_path(), cluster_id, &meta, state).map_err(failed)?;
         snapshots.keep(&file, &meta).map_err(failed)?;
         let owner = StoreOwner { cluster_id, replica: member.replica };
-        write_log(engines, &directory, owner, last, state.feature_level())?;
+        write_log(engines, &directory, owner, last)?;
     }
     Ok(())
 }
@@ -244,7 +245,6 @@ fn write_log(
     directory: &DataDirectory,
     owner: StoreOwner,
     last: LogId,
-    feature_level: u16,
 ) -> Result<(), RestoreError> {
     let (mut engine, _) = engines.open(&directory.log(), owner).map_err(failed)?;
     let mark = marks::encode_log_id(Some(last));
@@ -256,11 +256,7 @@ fn write_log(
         Change::Mark(Mark::Committed, mark),
     ];
     engine.write(&changes).and_then(|()| engine.sync()).map_err(failed)?;
-    // Version 0.8.0 must stop at the Raft log, or it would mistake the ledger's pages in the archive for damage.
-    if feature_level >= level::LEDGER {
-        engine.write_ahead().map_err(failed)?;
-    }
-    Ok(())
+    engine.write_ahead().map_err(failed)
 }
 
 /// Copies a file or a directory, and syncs the copy.

@@ -76,8 +76,8 @@ fn a_backup_of_an_empty_cluster_is_valid_and_has_no_records() {
 }
 
 #[test]
-fn a_restored_raft_log_has_the_write_ahead_format_from_level_13_on() {
-    for level in [12, 13] {
+fn a_restored_raft_log_has_the_write_ahead_format() {
+    for level in [2, 12, 13] {
         let (dir, log) = (tempfile::tempdir().unwrap(), LocalConsensus::new(1, TIME));
         log.commit(Command::raise_feature_level_to(level), None);
         let plan = RestorePlan {
@@ -94,7 +94,7 @@ fn a_restored_raft_log_has_the_write_ahead_format_from_level_13_on() {
         // Only a store in the write-ahead format needs this file.
         std::fs::remove_file(store.join("ahead")).unwrap();
         let is_refused = SledEngine::opener().open(&store, owner).is_err();
-        assert_eq!(is_refused, level == 13, "level {level}");
+        assert!(is_refused, "level {level}");
     }
 }
 

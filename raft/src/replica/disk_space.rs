@@ -174,7 +174,7 @@ pub(super) async fn record_headroom(core: Arc<ReplicaCore>) {
     loop {
         let own = core.disk.headroom();
         local.beat.next(interval(own).min(interval(of_quorum))).await;
-        if local.leader() != Some(local.id) || local.feature_level() < level::DISK_SPACE {
+        if local.leader() != Some(local.id) || !local.cell.read(State::takes_new_work) {
             (of_quorum, leads_since) = (None, Instant::now());
             continue;
         }

@@ -25,8 +25,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum and maximum delay between attempts to reconnect to a peer. The delay doubles after each attempt.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
-/// Retry delay for a peer whose version does not implement the call. It may be upgraded later.
-const OLD_PAUSE: Duration = Duration::from_secs(1);
 
 /// The response stream of `Stay`, the idle RPC that a peer keeps open to detect this replica's exit.
 pub(crate) type LivenessStream = BoxStream<'static, Result<pb::StayResponse, Status>>;
@@ -152,14 +150,6 @@ async fn monitor_peer(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
                     pause = least;
                     continue;
                 }
-            }
-            Err(status) if status.code() == Code::Unimplemented => {
-                // The peer runs an older version, but it is alive.
-                core.detector.found(id);
-                core.local.peers.reached(id);
-                away_since = None;
-                sleep(OLD_PAUSE).await;
-                continue;
             }
             Err(status) => {
                 core.detector.not_reached(id);

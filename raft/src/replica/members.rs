@@ -180,9 +180,6 @@ impl Membership {
         let message = change_to_pb(self.local.peers.header(leader), change);
         match timeout_at(deadline, client.change_members(message)).await {
             Ok(Ok(answer)) => outcome_from_pb(leader, answer.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                ProposeError::Unavailable(format!("leader {leader} runs an older version")).into()
-            }
             Ok(Err(status)) if not_processed(&status) => {
                 ChangeOutcome::NotLeader(format!("leader {leader}: {}", status.message()))
             }

@@ -51,7 +51,7 @@ struct PeerInfo {
     program: SoftwareVersion,
     hold: Option<u16>,
     /// The front nodes that the member can reach. `None` if its version is too old to report them.
-    reached: Option<BTreeSet<NodePubkey>>,
+    reached: BTreeSet<NodePubkey>,
 }
 
 impl PeerInfo {
@@ -60,7 +60,7 @@ impl PeerInfo {
             reached.nodes.iter().filter_map(|node| NodePubkey::try_from(node.as_ref()).ok()).collect()
         };
         let hold = (status.feature_level_supported > 0).then(|| level_allowed_by(status));
-        Self { program: program(status), hold, reached: status.front_nodes_reached.as_ref().map(nodes) }
+        Self { program: program(status), hold, reached: status.front_nodes_reached.as_ref().map(nodes).unwrap_or_default() }
     }
 }
 
@@ -117,7 +117,7 @@ impl KnownPeers {
         if id == self.own.0 {
             return Some(self.own_reached.lock().clone());
         }
-        self.reported.lock().get(&id)?.reached.clone()
+        Some(self.reported.lock().get(&id)?.reached.clone())
     }
 
     /// Returns whether this replica can reach a front node that replica `id` last reported it cannot reach. This is
@@ -153,9 +153,9 @@ impl KnownPeers {
     }
 }
 
-/// Returns the highest feature level to which a replica lets the cluster rise. One that reports none predates feature levels.
+/// Returns the highest feature level to which a replica lets the cluster rise.
 pub(super) fn level_allowed_by(status: &PeerStatus) -> u16 {
-    u16::try_from(status.feature_level_max).unwrap_or(u16::MAX).max(level::FIRST)
+    u16::try_from(status.feature_level_max).unwrap_or(u16::MAX)
 }
 
 /// Extracts the software version from a status.
@@ -185,6 +185,25 @@ pub(super) async fn ask(
         Some((*id, answer.ok()?))
     });
     join_all(requests).await.into_iter().flatten().collect()
+}
+
+/// Queries the peers like [`ask`], for a replica that has not joined in yet.
+///
+/// # Errors
+/// A peer is too old to share a cluster with this replica. From [`level::FLOOR`] on, such a peer stops by itself.
+pub(super) async fn ask_for_admission(
+    local: &LocalReplica,
+    peers: impl Iterator<Item = (&ReplicaId, &String)>,
+) -> std::io::Result<PeerStatuses> {
+    let statuses = ask(local, peers).await;
+    let levels = statuses.iter().map(|(id, status)| (id, program(status).feature_level_max));
+    let is_older = |level: u16| level < local.known_peers.own.1.feature_level_max;
+    for (id, level) in levels.filter(|(_, level)| is_older(*level) && local.feature_level() < level::FLOOR) {
+        level::check_peer(&format!("replica {id}"), level).map_err(|error| {
+            std::io::Error::other(format!("{error}. Stop all replicas, and then start them with this version"))
+        })?;
+    }
+    Ok(statuses)
 }
 
 /// Queries a replica's status and records its version.
@@ -322,11 +341,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_peer_that_omits_its_reachable_front_nodes_does_not_count_as_reaching_none() {
+    fn a_peer_that_has_not_reported_its_reachable_front_nodes_does_not_count_as_reaching_none() {
         let known = KnownPeers::new(1, level::FIRST, None);
         let node = NodePubkey([7; 33]);
         known.reaches(node, true);
-        known.note(2, PeerInfo::by(&PeerStatus::default()));
         assert_eq!((known.reached_by(2), known.reaches_less(2)), (None, false));
         let says = |nodes: Vec<Vec<u8>>| {
             let nodes = nodes.into_iter().map(Into::into).collect();

@@ -6,6 +6,8 @@ use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
 use crate::machine::history::TermId;
 use crate::machine::{Command, Envelope, LogPosition, RequestId};
+use crate::floor;
+use crate::machine::level::FLOOR;
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::LoggedCommand;
 use crate::suspension::AWAITS_PROXIES;
@@ -174,6 +176,10 @@ impl Proposer {
                     self.local.latch.reason().unwrap_or_else(|| "shutdown was requested".into()),
                 )
             })?;
+        if (self.local.feature_level() + 1..=FLOOR).contains(&command.needs_level()) {
+            // If the level stays low, the leader refuses the command, and names the replicas that hold the level back.
+            let _ = floor::reach(&self.local.cell, deadline).await;
+        }
         let mut hint = None;
         loop {
             if let Some(reason) = self.local.latch.reason() {

@@ -37,8 +37,8 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
         let is_poll = Instant::now() >= poll_at;
         core.local.with_metrics(|metrics| core.confirmed.note(metrics));
         let basis = StatusInputs::of(&core);
-        // Earlier versions refuse a log that writes ahead, before they can mistake the ledger's pages in the archive for damage.
-        if !writes_ahead && basis.roles.feature_level >= level::LEDGER {
+        // The store keeps its format until the level has risen, so that a refused upgrade changes nothing.
+        if !writes_ahead && basis.roles.feature_level >= level::FLOOR {
             writes_ahead = core.local.log.try_write_ahead();
         }
         if published.as_ref().is_none_or(|(_, before)| before.roles != basis.roles) {

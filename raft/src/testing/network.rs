@@ -23,9 +23,6 @@ use tower::Service as _;
 /// The one-way latency.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// The RPCs that versions before feature level 4 do not implement.
-const NEW_CALLS: [&str; 2] = ["/Stay", "/LostLeader"];
-
 /// The state of the simulated network. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryNetwork {
@@ -36,8 +33,6 @@ pub struct MemoryNetwork {
     dead: Arc<Mutex<BTreeSet<ReplicaId>>>,
     /// The replicas whose traffic is dropped, with their addresses.
     silenced: Arc<Mutex<BTreeMap<ReplicaId, String>>>,
-    /// The replicas that run an older version, with their addresses.
-    old: Arc<Mutex<BTreeMap<ReplicaId, String>>>,
     listening: Arc<Mutex<BTreeMap<String, Routes>>>,
     calls: Arc<AtomicU64>,
     standing_delays: Arc<Mutex<BTreeMap<String, Duration>>>,
@@ -89,16 +84,6 @@ impl MemoryNetwork {
     /// Lets a killed replica send again.
     pub fn revive(&self, id: ReplicaId) {
         self.dead.lock().remove(&id);
-    }
-
-    /// Sets whether a replica behaves like a version before feature level 4.
-    pub fn set_old(&self, id: ReplicaId, address: &str, old: bool) {
-        let mut all = self.old.lock();
-        if old {
-            all.insert(id, address.to_owned())
-        } else {
-            all.remove(&id)
-        };
     }
 
     /// Returns the number of calls so far. A stream counts as one call.
@@ -158,14 +143,7 @@ impl MemoryNetwork {
             return None;
         }
         let mut routes = self.listening.lock().get(address).cloned()?;
-        let old = self.old.lock().iter().any(|(id, at)| *id == from || at == address);
-        let known = !old || !NEW_CALLS.iter().any(|call| path.ends_with(call));
-        let response = if known {
-            let Ok(response) = routes.call(request).await;
-            response
-        } else {
-            Status::unimplemented("").into_http()
-        };
+        let Ok(response) = routes.call(request).await;
         tokio::time::sleep(LATENCY + late.unwrap_or_default()).await;
         Some(response)
     }

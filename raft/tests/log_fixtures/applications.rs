@@ -79,7 +79,7 @@ fn commands_of_offers(state: &State) -> Vec<Command> {
         (htlc.outgoing_expiry, htlc.incoming_expiry) = (height + 200, height + 280);
         htlc.auto_fail_height = height + 261;
         let records = vec![CustomRecords(vec![offer_payment(11).to_record()])];
-        Some(Command::for_htlcs(level::EXTENSIONS, (front.node, session), vec![htlc], records))
+        Some(Command::for_htlcs((front.node, session), vec![htlc], records))
     });
     commands.into_iter().map(|command| Command::Application(Box::new(command))).chain(htlcs).collect()
 }

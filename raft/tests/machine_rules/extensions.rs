@@ -20,7 +20,10 @@ fn payer_record() -> (u64, Vec<u8>) {
 fn three_htlcs(feature_level: u16) -> Command {
     let htlcs = vec![whole_htlc(1, 1), whole_htlc(2, 2), whole_htlc(3, 3)];
     let records = [vec![payer_record()], vec![offer_payment(1).to_record()], Vec::new()].map(CustomRecords);
-    Command::for_htlcs(feature_level, (node(1), 1), htlcs, records.into())
+    if feature_level < level::EXTENSIONS {
+        return Command::OfferHtlcsWithRecords { node: node(1), session: 1, offers: htlcs, records: records.into() };
+    }
+    Command::for_htlcs((node(1), 1), htlcs, records.into())
 }
 
 /// Returns a cluster in which invoice 2, which is for an offer, is SETTLING.
@@ -45,16 +48,13 @@ fn stored(world: &MachineHarness) -> Vec<(Vec<u8>, ArchiveRecord, RecordExtensio
 }
 
 #[test]
-fn an_offer_payment_is_proposed_as_a_custom_record_only_below_level_13() {
+fn an_offer_payment_is_proposed_in_an_extension() {
     let old = three_htlcs(level::OFFERS);
-    let Command::OfferHtlcsWithRecords { records, .. } = &old else { unreachable!("{old:?}") };
-    assert_eq!((records[1].0[0].0, old.level()), (65_535, level::PARTS));
-
     let new = three_htlcs(level::EXTENSIONS);
     assert_eq!(new.extension().unwrap().offer_payments, [None, Some(offer_payment(1)), None]);
     assert_eq!((new.htlcs(), new.level()), (old.htlcs(), level::EXTENSIONS));
 
-    let plain = Command::for_htlcs(level::EXTENSIONS, (node(1), 1), Vec::new(), Vec::new());
+    let plain = Command::for_htlcs((node(1), 1), Vec::new(), Vec::new());
     assert_eq!(plain, Command::OfferHtlcs { node: node(1), session: 1, offers: Vec::new() });
 }
 

@@ -34,6 +34,7 @@ mod refusals;
 mod restoring;
 mod retention;
 mod sending;
+mod sentences;
 mod sessions;
 mod settle;
 mod settle_index;

@@ -123,16 +123,3 @@ async fn the_data_of_a_removed_replica_is_quarantined_when_its_name_is_desired_a
     let known = cluster.replica(4).state().find_invoice(&invoices::hash(1)).unwrap();
     assert!(known.is_some(), "it has what the others have");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn below_the_required_level_desired_members_are_accepted_only_if_they_are_unchanged() {
-    let mut cluster = Cluster::prepare(3);
-    cluster.levels.extend((1..=3).map(|id| (id, level::WANTED - 1)));
-    cluster.start_all().await;
-    cluster.leader().await;
-    let changed = change(&cluster, 1, want(&[1, 2, 3])).await;
-    assert!(changed.warnings.concat().contains("cannot record desired members"), "{changed:?}");
-    let refused = cluster.replica(2).change_members(want(&[1, 2, 3, 4])).await.unwrap_err().to_string();
-    assert!(refused.contains("upgrade them first"), "{refused}");
-    assert!(cluster.replica(1).state().read(|state| state.wanted().is_empty()));
-}

@@ -2,7 +2,10 @@ use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::engine::FaultInjector;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::machine::command::COMMAND_FORMAT;
+use mux_raft::machine::level::FLOOR;
 use mux_raft::machine::{Command, State};
+use mux_raft::machine::sending::{AttemptTag, SendingCommand};
+use mux_raft::types::PaymentHash;
 use mux_raft::members::MemberChange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +19,8 @@ fn has_written_ahead(cluster: &Cluster, id: u64) -> bool {
     std::fs::read(cluster.configs[&id].data_dir.join("log/ahead")).unwrap().iter().any(|byte| *byte != 0)
 }
 
-fn needs_level_2() -> Command {
-    Command::SetRetention { keep_finished_ms: Some(3_600_000) }
+fn needs_newest_level() -> Command {
+    Command::Sending(Box::new(SendingCommand::Cancel { hash: PaymentHash([1; 32]), id: AttemptTag([1; 16]) }))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,14 +53,15 @@ async fn a_new_cluster_reaches_the_highest_level_by_itself() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
     let mut cluster = Cluster::prepare(3);
-    cluster.levels.insert(2, 1);
+    cluster.levels.insert(2, FLOOR);
     cluster.start_all().await;
     let leader = cluster.leader().await;
+    eventually("the level rises", || (1..=3).all(|id| level(&cluster, id) == FLOOR)).await;
     // The refusal names the outdated replica, wherever the command is proposed and whichever replica is the leader.
     let refused = async |cluster: &Cluster| {
         let mut refusal = String::new();
         for _ in 0..600 {
-            refusal = match cluster.replica(2).propose(needs_level_2(), None).await {
+            refusal = match cluster.replica(2).propose(needs_newest_level(), None).await {
                 Err(ProposeError::Unavailable(reason)) => reason,
                 other => panic!("{other:?}"),
             };
@@ -67,7 +71,7 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert!(
-            refusal.contains("replica 2 runs muxd") && refusal.contains("needs feature level 2"),
+            refusal.contains("replica 2 runs muxd") && refusal.contains(&format!("needs feature level {COMMAND_FORMAT}")),
             "{refusal}"
         );
     };
@@ -79,18 +83,18 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
     refused(&cluster).await;
     // Wait for several rounds of the leader's version polling.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    assert!((1..=3).all(|id| level(&cluster, id) == 1), "the cluster keeps working at level 1");
+    assert!((1..=3).all(|id| level(&cluster, id) == FLOOR), "the cluster keeps working at its level");
     cluster.commit(other).await;
     // The level does not rise while the old replica is down either, because it may return with the same version.
     cluster.stop(2).await;
     cluster.leader().await;
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    assert!([1, 3].iter().all(|id| level(&cluster, *id) == 1));
+    assert!([1, 3].iter().all(|id| level(&cluster, *id) == FLOOR));
     cluster.levels.clear();
     cluster.start_one(2).await;
     eventually("the level rises", || (1..=3).all(|id| level(&cluster, id) == COMMAND_FORMAT)).await;
     let leader = cluster.leader().await;
-    cluster.ask(leader, needs_level_2()).await;
+    cluster.replica(leader).propose(needs_newest_level(), None).await.unwrap();
     cluster.converged().await;
 }
 
@@ -200,9 +204,37 @@ async fn a_new_cluster_does_not_wait_for_an_initial_member_that_never_ran() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_starts_at_the_level_of_its_oldest_responding_member() {
-    let cluster = two_of_three(&[(2, 12)]).await;
+    let cluster = two_of_three(&[(2, FLOOR)]).await;
     eventually("the level rises", || (1..=2).all(|id| cluster.status(id).feature_level > 1)).await;
-    assert_eq!([level(&cluster, 1), level(&cluster, 2)], [12, 12]);
-    cluster.commit(1).await;
-    assert!(!has_written_ahead(&cluster, 1), "version 0.8.0 could not read the Raft log");
+    assert_eq!([level(&cluster, 1), level(&cluster, 2)], [FLOOR, FLOOR]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_command_of_a_new_cluster_waits_for_its_level() {
+    let cluster = Cluster::start(3).await;
+    cluster.replica(cluster.leader().await).propose(Command::WidenMargin, None).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_before_the_previous_one_is_upgraded_only_by_stopping_all_replicas() {
+    let mut cluster = Cluster::prepare(3);
+    cluster.levels.extend((1..=3).map(|id| (id, FLOOR - 2)));
+    cluster.start_all().await;
+    cluster.leader().await;
+    eventually("the level rises", || (1..=3).all(|id| level(&cluster, id) == FLOOR - 2)).await;
+    cluster.stop(1).await;
+    cluster.levels.remove(&1);
+    cluster.start_one(1).await;
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(1).stopped()).await.unwrap();
+    assert!(reason.contains("is older than version 0.10.0") && reason.contains("Stop all replicas"), "{reason}");
+    assert!(!has_written_ahead(&cluster, 1), "the old release must be able to open the store again");
+
+    cluster.stop_all().await;
+    cluster.levels.clear();
+    cluster.start_each([1, 2]).await;
+    let leader = cluster.leader_among(&[1, 2]).await;
+    let refusal = cluster.replica(leader).propose(Command::WidenMargin, None).await.unwrap_err().to_string();
+    assert!(refusal.contains("replica 3 has not reported its version"), "{refusal}");
+    cluster.replica(leader).change_members(MemberChange::Remove { id: 3, force: false }).await.unwrap();
+    eventually("the level rises", || (1..=2).all(|id| level(&cluster, id) == COMMAND_FORMAT)).await;
 }

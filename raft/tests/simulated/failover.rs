@@ -139,24 +139,6 @@ fn a_leader_keeps_leadership_if_all_its_connections_break_and_are_reestablished(
     });
 }
 
-#[test]
-fn failover_waits_for_the_lease_if_a_follower_is_too_old_to_report_the_leader_lost() {
-    simulate(async {
-        let (mut cluster, leader, others) = start_connected(3).await;
-        cluster.net.set_old(others[1], &cluster.members[&others[1]], true);
-        let dies = Instant::now();
-        let ended = cluster.kill(leader);
-        cluster.leader().await;
-        assert!(
-            dies.elapsed() > Duration::from_millis(300),
-            "the lease must expire first: {:?}",
-            dies.elapsed()
-        );
-        ended.await;
-        cluster.stop_all().await;
-    });
-}
-
 /// The follower with the longest log must become the leader, even if another has a lower id.
 #[test]
 fn failover_elects_the_follower_with_the_longest_log_over_one_with_a_lower_id() {

@@ -49,7 +49,7 @@ fn a_broken_connection_is_reestablished_immediately_without_affecting_other_repl
 }
 
 #[test]
-fn a_replica_that_never_started_or_is_too_old_for_heartbeat_streams_is_not_reported_down() {
+fn a_replica_that_never_started_is_not_reported_down() {
     simulate(async {
         let mut cluster = Cluster::prepare(3);
         let founding = BootstrapPolicy::Ordered(BootstrapMarker { id: [1; 16], valid_until_ms: u64::MAX });
@@ -60,21 +60,10 @@ fn a_replica_that_never_started_or_is_too_old_for_heartbeat_streams_is_not_repor
         cluster.leader().await;
         sleep(CONNECT_TIME).await;
         assert_eq!(gone(&cluster, 1), [0_u64; 0], "replica 3 never started");
-        let address = cluster.members[&3].clone();
-        cluster.net.set_old(3, &address, true);
         cluster.start_one(3).await;
         sleep(CONNECT_TIME).await;
         cluster.kill(3).await;
-        sleep(CONNECT_TIME).await;
-        assert_eq!(gone(&cluster, 1), [0_u64; 0], "an old version opens no heartbeat stream");
-        cluster.net.set_old(3, &address, false);
-        cluster.start_one(3).await;
-        sleep(CONNECT_TIME).await;
-        cluster.kill(3).await;
-        assert_eq!(gone(&cluster, 1), [3], "a new version opens a heartbeat stream");
-        cluster.net.set_old(3, &address, true);
-        cluster.start_one(3).await;
-        eventually("the old version is running again", || gone(&cluster, 1).is_empty()).await;
+        assert_eq!(gone(&cluster, 1), [3]);
         cluster.stop_all().await;
     });
 }

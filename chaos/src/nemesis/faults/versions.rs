@@ -8,7 +8,7 @@ use super::{
     schedule::PlannedFault,
 };
 use crate::cluster::Replica;
-use mux_raft::machine::level::FIRST;
+use mux_raft::machine::level::FLOOR;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
@@ -137,8 +137,8 @@ impl FaultEngine {
                 "the previous binary"
             }
             TargetVersion::Old => {
-                replica.start_as.feature_level_max = Some(FIRST);
-                "this version at the first feature level"
+                replica.start_as.feature_level_max = Some(FLOOR);
+                "this version at the previous release's feature level"
             }
         }
     }

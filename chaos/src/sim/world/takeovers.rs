@@ -86,7 +86,7 @@ impl TakeoverChecker {
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
         let moved_within = MOVED_WITHIN + delay * MESSAGES;
         self.check_stable_streams(health, moved_within);
-        if by_chance || delay > DELAY_MAX || health.env.swarm.first_level() < mux_raft::machine::level::CLAIMS
+        if by_chance || delay > DELAY_MAX
         {
             return;
         }

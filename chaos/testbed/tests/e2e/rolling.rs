@@ -1,19 +1,17 @@
 //! Rolling restarts and rolling upgrades while payments continue.
 
-mod applications;
 mod releases;
 
-use crate::support::{ALICE, BOB, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments, wait_until};
+use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments, wait_until};
 use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::machine::{
     command::COMMAND_FORMAT,
-    level::{ARCHIVE, CLIENTS, FIRST, RECOVERY},
+    level::FLOOR,
 };
 use mux_raft::types::Preimage;
-use mux_testbed::cluster::{Executable, StartOptions, until};
+use mux_testbed::cluster::{StartOptions, until};
 use mux_testbed::payer::PaymentPlan;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Long enough for the leader to query the other replicas' versions several times.
@@ -53,140 +51,12 @@ async fn a_rolling_restart_loses_no_payment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_upgrade_from_the_first_version_raises_the_level_with_the_last_replica_and_loses_no_payment()
- {
-    upgrade(FIRST).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow, and like the test from the first version"]
-async fn a_rolling_upgrade_from_the_second_version_raises_the_level_and_loses_no_payment() {
-    upgrade(ARCHIVE).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hold_invoices_accepted_at_level_6_become_commitments() {
-    upgrade_with_holds(StartOptions { feature_level_max: Some(CLIENTS), ..StartOptions::default() }).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the muxd of version 0.6.0 in MUX_TEST_PREVIOUS_MUXD"]
-async fn hold_invoices_accepted_by_the_previous_release_become_commitments() {
-    let binary = std::env::var_os("MUX_TEST_PREVIOUS_MUXD").expect("set MUX_TEST_PREVIOUS_MUXD");
-    upgrade_with_holds(StartOptions { binary: Some(binary.into()), ..StartOptions::default() }).await;
-}
-
-/// Bob's proxy is upgraded before the replicas, and Alice's after them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a directory with the muxd and demo of version 0.7.0 in MUX_TEST_PROGRAMS_0_7"]
-async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order() {
-    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_7").expect("set MUX_TEST_PROGRAMS_0_7"));
-    let start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
-    let mut world =
-        TestCluster::start(|options| (options.start_as, options.lnd_proxies) = (start_as, true)).await;
-    let installed = world.cluster.dir().join("installed-proxy");
-    std::fs::copy(old.join("demo"), &installed).unwrap();
-    let proxy = world.cluster.lnds[ALICE].proxy.as_mut().unwrap();
-    let (config, settings) = (proxy.config.clone(), std::fs::read_to_string(&proxy.config).unwrap());
-    // The old proxy does not know this key.
-    std::fs::write(&config, settings.replace("peer_address", "# peer_address")).unwrap();
-    let new = std::mem::replace(&mut proxy.executable, Executable::at(&installed));
-    proxy.restart().await.unwrap();
-    proxy.wait_for_standby(SOON).await.unwrap();
-    world.cluster.wait_ready(SOON).await.unwrap();
-    rises_to(&world, RECOVERY - 1).await;
-    let preimages = [Preimage([1; 32]), Preimage([2; 32])];
-    let first = world.accept_hold(&preimages[0]).await;
-    let credentials = Box::pin(applications::Credentials::bake(&world)).await;
-
-    world.step("the replicas are upgraded while payments continue");
-    let load = BackgroundPayments::start(&world);
-    load.wait_for_more(SOME).await;
-    for at in 0..3 {
-        end(&mut world, at).await;
-        world.cluster.replicas[at].start_as = StartOptions::default();
-        world.cluster.restart_replica(at).unwrap();
-        follows(&mut world, &load, at).await;
-        if at == 0 {
-            knows(&world, 0, 1, RECOVERY - 1).await;
-            knows(&world, 0, 2, RECOVERY - 1).await;
-            Box::pin(credentials.assert_refused(&world)).await;
-        }
-    }
-    rises_to(&world, COMMAND_FORMAT).await;
-    Box::pin(credentials.assert_views(&world, preimages[0].payment_hash())).await;
-    let second = world.accept_hold(&preimages[1]).await;
-    wait_until("the status reports the old proxy", || async {
-        world.json(0, &["status"]).await["disabled_guarantees"]
-            .to_string()
-            .contains("no receipt journal at alice")
-            .then_some(())
-    })
-    .await;
-
-    world.step("the old proxy's program is replaced, and it hands over");
-    std::fs::write(config, settings).unwrap();
-    std::fs::remove_file(&installed).unwrap();
-    std::os::unix::fs::symlink(new.path(), &installed).unwrap();
-    world.cluster.lnds[ALICE].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
-    let backup = world.covering_backup().await;
-    load.wait_for_more(SOME).await;
-    load.stop().await;
-
-    world.step("the upgraded cluster survives the loss of all replicas");
-    world.cluster.lose_replicas().await.unwrap();
-    assert!(!world.restore_and_wait(&backup, &[]).await.contains("GAP"));
-    for (preimage, paying) in preimages.iter().zip([first, second]) {
-        world.settle_hold(preimage, paying).await;
-    }
-    world.check_ledger().await;
-}
-
-/// The simulated CLN contains the plugin, so it keeps the old one until it restarts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a directory with the muxd and demo of version 0.7.0 in MUX_TEST_PROGRAMS_0_7"]
-async fn the_cln_plugin_of_the_previous_release_works_and_is_reported() {
-    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_7").expect("set MUX_TEST_PROGRAMS_0_7"));
-    let dir = tempfile::tempdir().unwrap();
-    let installed = dir.path().join("demo");
-    std::os::unix::fs::symlink(old.join("demo"), &installed).unwrap();
+async fn accepted_hold_invoices_survive_an_upgrade_a_wider_margin_and_a_force_close() {
     let mut world = TestCluster::start(|options| {
-        (options.executable, options.cln) = (Executable::at(&installed), true);
-        options.start_as.binary = Some(old.join("muxd"));
+        (options.start_as.feature_level_max, options.lnd_proxies) = (Some(FLOOR), true);
     })
     .await;
-    let load = BackgroundPayments::start(&world);
-    std::fs::remove_file(&installed).unwrap();
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_demo"), &installed).unwrap();
-    for at in 0..3 {
-        end(&mut world, at).await;
-        world.cluster.replicas[at].start_as = StartOptions::default();
-        world.cluster.restart_replica(at).unwrap();
-        follows(&mut world, &load, at).await;
-    }
-    let wait_reported = async |world: &TestCluster, expected: bool| {
-        let is_expected = || async {
-            let off = world.json(0, &["status"]).await["disabled_guarantees"].to_string();
-            (off.contains("at bob cannot read the time of a block") == expected).then_some(())
-        };
-        wait_until(&format!("the old plugin is reported: {expected}"), is_expected).await;
-    };
-    wait_reported(&world, true).await;
-    world.cluster.restart_proxy(BOB).await.unwrap();
-    world.cluster.wait_ready(SOON).await.unwrap();
-    load.wait_for_more(SOME).await;
-    wait_reported(&world, true).await;
-    load.stop().await;
-
-    world.cluster.restart_lnd(BOB).await.unwrap();
-    world.cluster.wait_ready(SOON).await.unwrap();
-    wait_reported(&world, false).await;
-    world.check_ledger().await;
-}
-
-async fn upgrade_with_holds(old: StartOptions) {
-    let mut world = TestCluster::start(|options| (options.start_as, options.lnd_proxies) = (old, true)).await;
-    rises_to(&world, CLIENTS).await;
+    rises_to(&world, FLOOR).await;
     let client = world.cluster.replicas[0].client.clone();
     let mut holds = Vec::new();
     for preimage in [Preimage([1; 32]), Preimage([2; 32])] {
@@ -241,8 +111,9 @@ async fn upgrade_with_holds(old: StartOptions) {
     world.check_ledger().await;
 }
 
-/// Upgrades the cluster from a version whose highest feature level is `old` to the current version.
-async fn upgrade(old: u16) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_upgrade_raises_the_level_with_the_last_replica_and_loses_no_payment() {
+    let old = FLOOR;
     let mut world = TestCluster::start(|options| options.start_as.feature_level_max = Some(old)).await;
     let load = BackgroundPayments::start(&world);
     load.wait_for_more(SOME).await;
@@ -262,13 +133,8 @@ async fn upgrade(old: u16) {
     }
     assert_eq!(levels(&mut world).await, [old; 3], "one replica is not upgraded yet");
 
-    world.step("a command that needs a higher level is refused, and the error names the old replica");
+    world.step("the status names the old replica");
     let id = world.cluster.replicas[last].id;
-    let keep = ["settings", "--keep-finished", "365"];
-    let said = world.try_cli(others[0], &keep).await;
-    let named = format!("replica {id} runs");
-    let refused = said.code == UNAVAILABLE && said.err.contains(&named);
-    assert!(if old < ARCHIVE { refused } else { said.done() }, "{said:?}");
     let waits = format!("{old}; rises to {COMMAND_FORMAT} when replica {id} is upgraded");
     until("the status names the old replica", KNOWN_WITHIN, || async {
         world.cli(others[0], &["status"]).await.contains(&waits).then_some(())
@@ -296,7 +162,6 @@ async fn upgrade(old: u16) {
     world.cluster.upgrade_replica(last, None).unwrap();
     follows(&mut world, &load, last).await;
     rises_to(&world, COMMAND_FORMAT).await;
-    world.cli(others[0], &keep).await;
     load.wait_for_more(SOME).await;
     load.stop().await;
     world.check_ledger().await;

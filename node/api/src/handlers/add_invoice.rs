@@ -182,6 +182,7 @@ impl Context {
             }
             spec => spec?,
         };
+        mux_raft::floor::reach(self.consensus.state(), deadline).await?;
         let is_stored = params.origin != PreimageSource::Stateless;
         if let Some(caller) = params.caller.filter(|_| is_stored) {
             let limit = deadline.saturating_duration_since(Instant::now());

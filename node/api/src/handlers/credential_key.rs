@@ -83,15 +83,9 @@ fn status(phase: KeyPhase, replicas: Vec<ReplicaCredentialKey>) -> Response<Cred
     Response::new(CredentialKeyStatus { number, fingerprint: bytes(&fingerprint), overlaps, replicas })
 }
 
-/// Waits for a read barrier, and checks the feature level.
+/// Waits for a read barrier.
 async fn logged_phase(context: &Context) -> Result<KeyPhase, ApiError> {
     context.consensus.read_barrier().await?;
-    if context.read_cluster(State::feature_level) < level::DEFINITION {
-        return Err(ApiError::Precondition(format!(
-            "a rotation needs feature level {}: upgrade every replica, and start or remove those that are unreachable",
-            level::DEFINITION
-        )));
-    }
     Ok(context.read_cluster(State::credential_key))
 }
 

@@ -35,7 +35,7 @@ impl DefinitionService for DefinitionApi {
     ) -> RpcResult<proto::ClusterDefinition> {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let request = request.into_inner();
-        await_level(context).await?;
+        context.consensus.read_barrier().await.map_err(ApiError::from)?;
         let mut changes = Vec::new();
         if let Some(domain) = request.lnurl_domain {
             changes.push((format!("set lnurl_domain to {domain:?}"), set_domain(context, domain)?));
@@ -60,7 +60,7 @@ impl DefinitionService for DefinitionApi {
         let networks = networks(context, &request.get_ref().networks)?;
         let listed = networks.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         audit::describe(&request, |_| format!("networks {listed}"));
-        await_level(context).await?;
+        context.consensus.read_barrier().await.map_err(ApiError::from)?;
         let command = context.read_cluster(|state| context.definition.set_webhook_networks(state, &networks));
         context.submit(command.into(), fresh_request(), deadline).await?;
         tracing::info!(networks = listed, "changed webhooks.allow");
@@ -90,7 +90,7 @@ impl DefinitionService for DefinitionApi {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let (node, enabled) = (front_nodes::pubkey(&request.get_ref().pub_key)?, request.get_ref().enabled);
         audit::describe(&request, |_| format!("front node {node}, sending {enabled}"));
-        await_level(context).await?;
+        context.consensus.read_barrier().await.map_err(ApiError::from)?;
         let (is_configured, command) = context.read_cluster(|state| {
             let definition = &context.definition;
             (
@@ -138,18 +138,6 @@ impl DefinitionService for DefinitionApi {
         let proto::ReconcileNamedPayersRequest { former_replicas_stopped, payers } = request.into_inner();
         Ok(Response::new(reconcile(&self.0, former_replicas_stopped, &payers).await?))
     }
-}
-
-/// Waits for a read barrier, and checks the feature level.
-async fn await_level(context: &Context) -> Result<(), ApiError> {
-    context.consensus.read_barrier().await?;
-    if context.read_cluster(State::feature_level) >= level::DEFINITION {
-        return Ok(());
-    }
-    Err(ApiError::Precondition(format!(
-        "this change needs feature level {}: upgrade every replica, or make it in muxd.toml on every replica",
-        level::DEFINITION
-    )))
 }
 
 fn overridden(key: &str) -> ApiError {

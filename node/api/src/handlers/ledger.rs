@@ -90,7 +90,7 @@ fn read_page(
         page.notes = notes;
     }
     let read = match (cursor.strip_prefix(booked::PREFIX), &ledger) {
-        (Some(_), None) => return Err(unbooked_error(context)),
+        (Some(_), None) => return Err(unbooked_error()),
         (Some(text), Some(ledger)) => {
             let resumed = RowCursor::resume(text, ledger, period, generation)?;
             booked::read_page(cell, &addresses, ledger, period, resumed, &mut page)
@@ -134,14 +134,7 @@ fn is_closed(context: &Context, ledger: &LedgerView<'_>, period: &Range<u64>) ->
 }
 
 /// Explains why the state machine's ledger cannot be read.
-fn unbooked_error(context: &Context) -> ApiError {
-    if context.read_cluster(State::feature_level) < level::LEDGER {
-        return ApiError::Precondition(format!(
-            "statements need feature level {}: upgrade every replica to {} or later, or use `muxcli ledger export`",
-            level::LEDGER,
-            level::version_of(level::LEDGER)
-        ));
-    }
+fn unbooked_error() -> ApiError {
     let why = "the cluster is still adding the payments from before an upgrade or a restore to the ledger: try again \
                shortly";
     ApiError::Unavailable(why.into())

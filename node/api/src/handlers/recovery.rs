@@ -86,7 +86,7 @@ impl Context {
     pub async fn note_issuers(&self) {
         let Some(issuers) = self.certificates.get().map(|installer| installer.issuers()) else { return };
         let is_due = self.read_cluster(|state| {
-            state.feature_level() >= level::RESTORE_RECORDS && !state.knows_issuers(issuers)
+            state.takes_new_work() && !state.knows_issuers(issuers)
         });
         if is_due && self.consensus.status().borrow().quorum {
             // The caller repeats this periodically.

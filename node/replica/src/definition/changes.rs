@@ -67,7 +67,7 @@ impl Definition {
         // Signed terms would let a marker select the macaroon of an initial join file.
         let is_in_use = !reference::is_joined(&request.access)
             && state.has_unchecked_path(&request.node, &request.access);
-        if (request.is_budget_admin || is_in_use) && !is_paying && state.feature_level() >= level::DEFINITION
+        if (request.is_budget_admin || is_in_use) && !is_paying && state.takes_new_work()
         {
             let join = Join { file: None, ..self.sign(state, request, None, false) };
             return DefinitionCommand::Join(Box::new(join)).into();

@@ -26,8 +26,8 @@ impl Definition {
     pub async fn apply_initial(self: Arc<Self>, consensus: Arc<dyn Consensus>) {
         let id = consensus.status().borrow().id;
         let pending = || consensus.state().read(|state| self.initial_commands(state, id));
-        // Until the cluster has this level, it can still get a path that needs to be signed.
-        while consensus.state().read(State::feature_level) < level::DEFINITION || !pending().is_empty() {
+        // The state may not be loaded yet, and an old one can have paths that need to be signed.
+        while !consensus.state().read(State::takes_new_work) || !pending().is_empty() {
             let is_possible = consensus.state().read(|state| self.can_sign(state));
             let mut pause = POLL_INTERVAL;
             if is_possible && consensus.read_barrier().await.is_ok() {
@@ -44,7 +44,7 @@ impl Definition {
     }
 
     fn can_sign(&self, state: &State) -> bool {
-        state.feature_level() >= level::DEFINITION && self.has_key_of(state)
+        state.takes_new_work() && self.has_key_of(state)
     }
 
     /// Returns once the cluster has the nodes of the initial join files, so that they work even if no file can be applied.

@@ -25,7 +25,7 @@ impl SlotReporter {
         let listed = self
             .unreported
             .as_ref()
-            .filter(|_| now >= self.check_at && state.feature_level() >= level::JAMMING)?;
+            .filter(|_| now >= self.check_at && state.takes_new_work())?;
         let recorded: BTreeMap<_, _> = state.channel_slots(&node).collect();
         let changed = listed
             .iter()

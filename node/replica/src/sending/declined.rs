@@ -13,14 +13,9 @@ use tokio::time::{Instant, sleep};
 const NOTE_MAX: usize = 1_500;
 
 impl Sender {
-    /// Returns whether the feature level allows notes. Until it does, no share declines a send.
-    pub(super) fn may_decline(&self) -> bool {
-        self.read(|state| state.feature_level() >= level::SHARES)
-    }
-
     /// Makes every replica track this hash as FAILED for this budget while it has no payment, even if the call ends now.
     pub fn note_declined(self: &Arc<Self>, root_key: u64, hash: &PaymentHash) {
-        if !self.may_decline() || self.read(|state| state.was_declined(root_key, hash)) {
+        if self.read(|state| state.was_declined(root_key, hash)) {
             return;
         }
         let quota = self.quota(Scope::of(ApplicationId::of_budget_key(root_key)), Some(root_key));

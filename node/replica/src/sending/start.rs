@@ -16,6 +16,7 @@ use super::timers::{RETRY_PAUSE, START_WITHIN, TURN_WAIT};
 use super::{SendError, Sender, not_reconciled};
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::routerrpc::SendPaymentRequest;
+use mux_raft::floor;
 use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::internal::InvoiceClaim;
 use mux_raft::machine::model::FrontNodeMode;
@@ -96,6 +97,8 @@ impl Started {
 impl Sender {
     /// Commits a payment by the deadline, and sends its first request.
     pub async fn start(self: &Arc<Self>, mut order: Order, deadline: Instant) -> Result<Started, SendError> {
+        let reached = floor::reach(self.consensus.state(), deadline).await;
+        reached.map_err(|error| SendError::Unavailable(error.to_string()))?;
         if self.was_just_paused() {
             let why = "this replica was paused, so the request may be outdated: send it again";
             return Err(SendError::Unavailable(why.into()));
@@ -180,9 +183,6 @@ impl Sender {
         scope: Scope,
         deadline: Instant,
     ) -> Result<Option<Failure>, SendError> {
-        if !self.may_decline() {
-            return Ok(None);
-        }
         let (quota, calls_max) = (self.quota(scope, Some(order.root_key)), self.calls_max(order.root_key));
         let why_declined =
             || self.why_declined(order, None, |is_refused| quota.has_record(is_refused, calls_max));
@@ -214,7 +214,7 @@ impl Sender {
             self.read(|state| state.payment_refusal(order.root_key, order.amount_msat, order.fee_limit_msat));
         let unpayable = || order.refusal.map(|why| failure(FailureReason::Refused, why));
         let refusal = by_state.or_else(|| refusal.cloned()).or_else(unpayable);
-        (self.may_decline() && !may_record(refusal.is_some())).then(|| refusal.unwrap_or_else(too_many))
+        (!may_record(refusal.is_some())).then(|| refusal.unwrap_or_else(too_many))
     }
 
     /// Returns the limit of calls per second of the application that has this budget.

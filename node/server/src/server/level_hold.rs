@@ -1,9 +1,6 @@
 //! The operator's hold on the feature level, which keeps a rollback possible.
 
-use mux_raft::machine::level::{HOLD_VARIABLE, version_of};
-
-/// The lowest hold. A restored cluster starts at this level.
-const LOWEST: u16 = 13;
+use mux_raft::machine::level::{FLOOR, HOLD_VARIABLE, version_of};
 
 /// Reads the hold from the environment.
 ///
@@ -15,12 +12,12 @@ pub fn level_hold() -> Result<Option<u16>, String> {
 
 fn parse(text: &str) -> Result<Option<u16>, String> {
     match text.trim().parse() {
-        Ok(level) if level >= LOWEST => Ok(Some(level)),
+        Ok(level) if level >= FLOOR => Ok(Some(level)),
         _ if text.trim().is_empty() => Ok(None),
         _ => Err(format!(
-            "{HOLD_VARIABLE} must be a feature level of at least {LOWEST}, which is that of version {}: use the level that \
-             `muxcli status` shows, or remove the variable",
-            version_of(LOWEST)
+            "{HOLD_VARIABLE} must be a feature level of at least {FLOOR}, which is that of version {}: with that version, \
+             remove the variable or set it to {FLOOR}, and wait until `muxcli status` shows level {FLOOR}",
+            version_of(FLOOR)
         )),
     }
 }
@@ -30,10 +27,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hold_is_a_level_from_13_on_or_empty() {
-        assert_eq!(["13", " 14\n", ""].map(parse), [Ok(Some(13)), Ok(Some(14)), Ok(None)]);
-        for wrong in ["12", "0", "0.9.0", "true", "-13"] {
-            assert!(parse(wrong).unwrap_err().contains("at least 13"), "{wrong}");
+    fn a_hold_is_a_level_from_the_floor_on_or_empty() {
+        assert_eq!(["14", " 15\n", ""].map(parse), [Ok(Some(14)), Ok(Some(15)), Ok(None)]);
+        for wrong in ["13", "0", "0.10.0", "true", "-14"] {
+            assert!(parse(wrong).unwrap_err().contains("at least 14"), "{wrong}");
         }
     }
 }

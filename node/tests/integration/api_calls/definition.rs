@@ -73,23 +73,9 @@ async fn the_admin_token_cannot_write_a_privileged_record() {
 }
 
 #[tokio::test]
-async fn a_key_rotation_needs_level_13_and_a_macaroon_of_the_new_key() {
-    let server = Server::start_with(ServerOptions { is_new: true, ..Default::default() }).await;
-    server.run(Command::raise_feature_level_to(12));
+async fn a_key_rotation_needs_a_macaroon_of_the_new_key() {
+    let server = Server::start().await;
     let mut keys = CredentialKeyServiceClient::new(server.link().await);
-    let refused = keys.set_credential_key(SetCredentialKeyRequest::default()).await.unwrap_err();
-    assert!(refused.message().contains("feature level 13: upgrade every replica"), "{refused}");
-    server.run(Command::raise_feature_level());
     let next = SetCredentialKeyRequest { number: 1, overlaps: true, ..Default::default() };
     assert_eq!(keys.set_credential_key(next).await.unwrap_err().code(), Code::PermissionDenied);
-}
-
-#[tokio::test]
-async fn below_level_13_a_definition_change_is_refused_with_both_remedies() {
-    let server = Server::start_with(ServerOptions { is_new: true, ..Default::default() }).await;
-    server.run(Command::raise_feature_level_to(12));
-    let mut definition = DefinitionServiceClient::new(server.link().await);
-    let refused = definition.update_definition(domain("pay.example")).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("upgrade every replica, or make it in muxd.toml"), "{refused}");
 }

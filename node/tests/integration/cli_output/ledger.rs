@@ -43,8 +43,12 @@ pub(super) async fn receive(server: &Server, htlc_id: u64, description: &str) {
         ..Default::default()
     };
     let invoice = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
+    overpay(server, htlc_id, &invoice.payment_request);
+}
+
+fn overpay(server: &Server, htlc_id: u64, payment_request: &str) {
     for number in [1, 2] {
-        let mut part = server.part(htlc_id, &invoice.payment_request, 600, 1_200);
+        let mut part = server.part(htlc_id, payment_request, 600, 1_200);
         part.incoming_amount_msat = Msat(607);
         server.run(Command::OfferHtlcs { node: front_node(number), session: 1, offers: vec![part] });
     }
@@ -231,7 +235,7 @@ async fn an_upgrade_keeps_the_export_and_reports_the_period_that_was_pruned_befo
     server.run(Command::raise_feature_level_to(12));
     [1, 2].into_iter().for_each(|number| server.connect_front_node(number));
     set_budget(&server);
-    receive(&server, 1, "").await;
+    overpay(&server, 1, &server.add_as_0_10_0("", "").payment_request);
     server.finish(2, 1, FinalOutcome::Settled);
     send(&server, 1, false);
     prune(&server);
@@ -242,7 +246,7 @@ async fn an_upgrade_keeps_the_export_and_reports_the_period_that_was_pruned_befo
         outline(&before.stdout),
         json!([["gap", "", 0], ["received", "", 1_200], ["sent", "n2", -2_003]])
     );
-    assert_stderr(&muxcli(&server, &["ledger", "statement"]).await, "statements need feature level 13");
+    assert_stderr(&muxcli(&server, &["ledger", "statement"]).await, "still adding the payments from before an upgrade");
     let csv = text(&muxcli(&server, &["ledger", "export"]).await.stdout);
     assert!(csv.lines().next().unwrap().ends_with(r#""payer_note""#), "0.8.0 has no later column: {csv}");
 

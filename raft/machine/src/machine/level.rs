@@ -26,6 +26,7 @@ use super::applications::ApplicationCommand;
 use super::command::{COMMAND_FORMAT, Command};
 use super::offers::OfferCommand;
 use super::sending::SendingCommand;
+use super::{ApplyEffects, State};
 
 /// The environment variable that holds the level down, so that an upgrade can be rolled back.
 pub const HOLD_VARIABLE: &str = "MUXD_FEATURE_LEVEL_HOLD";
@@ -197,6 +198,19 @@ pub struct OutdatedProgram(String);
 /// The program is older than the previous release.
 pub fn check_peer(program: &str, level: u16) -> Result<(), OutdatedProgram> {
     if level >= FLOOR { Ok(()) } else { Err(OutdatedProgram(program.to_owned())) }
+}
+
+impl State {
+    /// Returns whether the cluster has reached [`FLOOR`]. Until then, it only finishes the work that it has accepted.
+    #[must_use]
+    pub fn takes_new_work(&self) -> bool {
+        self.feature_level() >= FLOOR
+    }
+
+    /// Raises a restored state to [`FLOOR`], so that its cluster serves from its first entry.
+    pub fn raise_to_floor(&mut self) {
+        self.raise_feature_level(&mut ApplyEffects::default(), FLOOR.max(self.feature_level()));
+    }
 }
 
 impl Command {

@@ -199,14 +199,13 @@ impl Command {
     /// validation of each HTLC returned.
     #[must_use]
     pub fn for_htlcs(
-        feature_level: u16,
         (node, session): (NodePubkey, SessionId),
         htlcs: Vec<ProposedHtlc>,
         mut records: Vec<CustomRecords>,
     ) -> Self {
         let mut offer_payments = Vec::new();
         let is_offer_record = |(kind, _): &(u64, Vec<u8>)| *kind == OFFER_RECORD;
-        if feature_level >= level::EXTENSIONS && records.iter().flat_map(|one| &one.0).any(is_offer_record) {
+        if records.iter().flat_map(|one| &one.0).any(is_offer_record) {
             for one in &mut records {
                 offer_payments.push(OfferPayment::in_records(one));
                 one.0.retain(|record| !is_offer_record(record));

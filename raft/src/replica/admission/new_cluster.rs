@@ -158,7 +158,7 @@ impl<'a> BootstrapRules<'a> {
             statuses.iter().find(|(_, status)| is_it(status)).map(|(id, _)| *id)
         };
         let (written, all) =
-            (who(|status| !is_blank(status)), self.answering(statuses) == self.first_members.len());
+            (who(|status| !status.pristine), self.answering(statuses) == self.first_members.len());
         // Ignore the first entry, which only initializes the cluster. A peer may already have it, because this replica
         // reported itself ready or was interrupted during the bootstrap. Any later committed entry is stored on a
         // majority, so if all members respond, at least one of them reports it.
@@ -170,8 +170,7 @@ impl<'a> BootstrapRules<'a> {
             return BootstrapStep::Wait(BootstrapWaitReason::OtherList(*other));
         }
         if self.ready {
-            let consent = |status: &PeerStatus| status.would_found || is_older(status);
-            let consenting = statuses.iter().filter(|(_, status)| consent(status)).count().saturating_add(1);
+            let consenting = statuses.iter().filter(|(_, status)| status.would_found).count().saturating_add(1);
             return if written.is_some() || self.is_majority(consenting) {
                 BootstrapStep::Begin
             } else {
@@ -201,7 +200,7 @@ impl<'a> BootstrapRules<'a> {
 
     fn differs(&self, status: &PeerStatus) -> bool {
         let own = self.first_members.iter().map(|(id, address)| (*id, address.as_str()));
-        !is_older(status)
+        !status.first_members.is_empty()
             && !own.eq(status.first_members.iter().map(|member| (member.id, member.address.as_str())))
     }
 
@@ -238,16 +237,6 @@ impl<'a> BootstrapRules<'a> {
     const WITHOUT_ORDER: &'static str = "the bootstrap marker has expired, and empty disks do not prove that this cluster is \
                                          new: if it is, bootstrap it with `muxcli cluster found`; if disks were lost, restore \
                                          a backup (muxd restore)";
-}
-
-/// Returns whether the peer runs an older version, which does not report its initial members.
-fn is_older(status: &PeerStatus) -> bool {
-    status.first_members.is_empty()
-}
-
-/// Returns whether the peer has never written anything.
-fn is_blank(status: &PeerStatus) -> bool {
-    status.pristine || (is_older(status) && !status.initialized && status.last_log_index == 0)
 }
 
 impl BootstrapState {

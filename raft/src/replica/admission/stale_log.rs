@@ -3,7 +3,7 @@ use crate::log::LogStore;
 use crate::machine::{LogPosition, State};
 use crate::raft_types::position;
 use crate::replica::core::{LocalReplica, ReplicaCore};
-use crate::replica::peer_status::{PeerStatuses, ask, leaders_named};
+use crate::replica::peer_status::{PeerStatuses, ask_for_admission, leaders_named};
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;
 use std::io;
@@ -34,7 +34,7 @@ pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::
     loop {
         others.extend(core.local.heard.callers());
         others.remove(&core.local.id);
-        let statuses = ask(&core.local, others.iter()).await;
+        let statuses = ask_for_admission(&core.local, others.iter()).await?;
         judge(core.local.id, end, &statuses)?;
         if suffice(core.local.id, &known, &mut others, &statuses, started.elapsed() >= ANSWER_WAIT) {
             tracing::debug!(
@@ -79,11 +79,7 @@ fn newest(known: &VoterConfig, statuses: &PeerStatuses) -> VoterSets {
         let Some(at) = &status.membership else { continue };
         let at = LogPosition { term: at.term, index: at.index };
         if at > newest.0 && !status.voters.is_empty() {
-            let mut sets: VoterSets = status.voter_sets.iter().map(|set| set.ids.clone()).collect();
-            if sets.is_empty() {
-                sets.push(status.voters.iter().map(|voter| voter.id).collect());
-            }
-            newest = (at, sets);
+            newest = (at, status.voter_sets.iter().map(|set| set.ids.clone()).collect());
         }
     }
     newest.1
@@ -222,8 +218,9 @@ mod tests {
 
     fn says(id: ReplicaId, at: Option<(u64, u64)>, voters: &[ReplicaId]) -> (ReplicaId, PeerStatus) {
         let membership = at.map(|(term, index)| pb::LogId { term, index });
+        let voter_sets = vec![pb::VoterSet { ids: voters.to_vec() }];
         let voters = voters.iter().map(|id| pb::Voter { id: *id, address: format!("host-{id}") }).collect();
-        (id, PeerStatus { membership, voters, ..Default::default() })
+        (id, PeerStatus { membership, voters, voter_sets, ..Default::default() })
     }
 
     #[test]
@@ -231,7 +228,7 @@ mod tests {
         let known = (LogPosition { term: 2, index: 7 }, vec![vec![1, 2, 3]]);
         for (answers, expected) in [
             (vec![], vec![1, 2, 3]),
-            // An older version does not report its membership.
+            // A replica with an empty store has no membership.
             (vec![says(4, None, &[])], vec![1, 2, 3]),
             (vec![says(4, Some((2, 5)), &[1, 2])], vec![1, 2, 3]),
             (vec![says(4, Some((4, 9)), &[3, 4, 5])], vec![3, 4, 5]),

@@ -114,8 +114,7 @@ async fn tick(proposer: &Proposer) {
 async fn note_logs(core: &ReplicaCore) {
     loop {
         core.local.beat.next(NOTE_EVERY).await;
-        if leads(&core.local).is_none() || !core.local.may_act() || core.local.feature_level() < level::STORES
-        {
+        if leads(&core.local).is_none() || !core.local.may_act() {
             continue;
         }
         let ends = core.confirmed.unnoted_ends(&core.local.cell);

@@ -21,26 +21,10 @@ impl Membership {
         &self,
         names: &BTreeMap<ReplicaId, String>,
     ) -> Result<Option<String>, ChangeOutcome> {
-        let (known, feature_level) =
-            self.local.cell.read(|state| (state.wanted() == names, state.feature_level()));
-        if known {
-            return Ok(None);
-        }
-        if feature_level >= level::WANTED {
+        if !self.local.cell.read(|state| state.wanted() == names) {
             self.proposer.propose(Command::WantReplicas { names: names.clone() }, None).await?;
-            return Ok(None);
         }
-        let list = self.member_list();
-        let text = format!(
-            "the cluster is at feature level {feature_level} and cannot record desired members until all replicas run 0.4.0 or later"
-        );
-        // Accept an unchanged list with a warning. A deployment tool may send the list before every upgrade, and an
-        // error would block the upgrade that raises the feature level.
-        if list.unwanted(names).is_empty() && list.members.len() == names.len() {
-            return Ok(Some(text));
-        }
-        let text = format!("{text}: upgrade them first, then change the number of replicas");
-        Err(Refusal::new(RefusalKind::Impossible, text).into())
+        Ok(None)
     }
 
     /// Performs the next step (add as a learner, or promote) for each desired member that is not a voter yet. A

@@ -51,7 +51,6 @@ pub(crate) async fn announce_leaving(local: Arc<LocalReplica>, leaving: Arc<Leav
         let leader = local.leader().filter(|leader| *leader != local.id);
         if let Some(Ok(mut client)) = leader.map(|leader| local.gateway_of(leader)) {
             let message = pb::LeavingRequest { header: leader.map(|leader| local.peers.header(leader)) };
-            // An older leader does not implement this call. This replica then reassigns its links itself.
             let answer = timeout(ANSWER_TIMEOUT, client.leaving(message)).await;
             tracing::trace!(?answer, "notified the leader that this replica is shutting down");
         }

@@ -137,12 +137,8 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "waits for the fence in real time"]
-    async fn an_old_majority_is_suspended_at_level_13_too_and_the_newest_replica_keeps_its_data() {
-        for level in [None, Some(level::LINEAGE)] {
-            let mut world = TestCluster::start(|options| {
-                (options.lnd_proxies, options.start_as.feature_level_max) = (true, level);
-            })
-            .await;
+    async fn an_old_majority_is_suspended_and_the_newest_replica_keeps_its_data() {
+        let mut world = TestCluster::with_proxies().await;
             let lost = world.work_after_a_snapshot().await;
             world.cluster.put_back_volumes(&[0, 1]).await.unwrap();
             (0..2).for_each(|at| world.cluster.restart_replica(at).unwrap());
@@ -151,7 +147,6 @@ mod slow {
             world.assert_suspended(&lost).await;
             assert!(world.cluster.replicas[2].process.is_running() && !world.log(2).contains("older copy"));
             world.repair(2, lost).await;
-        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,11 +178,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "waits for the fence in real time"]
     async fn a_backup_of_an_abandoned_branch_leaves_a_gap_and_an_earlier_one_recovers_the_payment() {
-        for level in [None, Some(level::LINEAGE)] {
-            let mut world = TestCluster::start(|options| {
-                (options.lnd_proxies, options.start_as.feature_level_max) = (true, level);
-            })
-            .await;
+        let mut world = TestCluster::with_proxies().await;
             let (paid, before) = (world.invoice(AMOUNT_MSAT).await, world.covering_backup().await);
             let files: Vec<_> =
                 world.cluster.replicas.iter().map(|one| one.dir.join("data/suspension")).collect();
@@ -201,8 +192,6 @@ mod slow {
             world.step("the operator resumes the old data while the proxies are down, and takes a backup");
             world.cluster.put_back_volumes(&[0, 1, 2]).await.unwrap();
             world.kill_proxies().await;
-            // Version 0.9.0 has no such file.
-            files.iter().filter(|_| level.is_some()).for_each(|file| std::fs::remove_file(file).unwrap());
             world.cluster.start_replicas().unwrap();
             world.wait_awaiting_proxies(paid.1).await;
             world.cli(0, &["cluster", "resume", "--yes"]).await;
@@ -221,7 +210,6 @@ mod slow {
             world.start_from_file(&before, &[]).await;
             world.wait_state(paid.1, InvoiceState::Settled).await;
             world.assert_refused(&paid.0).await;
-        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

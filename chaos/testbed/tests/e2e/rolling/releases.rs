@@ -1,4 +1,4 @@
-//! Rolling upgrades from the programs of 0.8.0, 0.9.0 and 0.10.0, while an application receives and pays.
+//! Rolling upgrades from the programs of the previous release, while an application receives and pays.
 
 use super::{SOME, end, follows, rises_to};
 use crate::applications::json_client::{JsonClient, text};
@@ -6,6 +6,7 @@ use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments
 use futures::{StreamExt as _, stream};
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::machine::command::COMMAND_FORMAT;
+use mux_raft::machine::level::FLOOR;
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{Executable, Replica, StartOptions};
 use mux_testbed::payer::PaymentPlan;
@@ -15,43 +16,14 @@ use std::time::Instant;
 
 const ADD_INVOICE: &str = "mux.v1.InvoiceService/AddInvoice";
 
-/// Defines the tests for the release whose programs are in the directory `$variable`, and whose feature level is `$level`.
-macro_rules! tests_of_release {
-    ($module:ident, $variable:literal, $level:literal) => {
-        mod $module {
-            pub(super) fn programs() -> std::path::PathBuf {
-                std::env::var_os($variable).expect(concat!("set ", $variable)).into()
-            }
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            #[ignore = "needs the muxd and demo of that release"]
-            async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxies() {
-                Box::pin(super::upgrade_under_payments(programs(), $level)).await;
-            }
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            #[ignore = "needs the muxd and demo of that release"]
-            async fn replicas_of_the_previous_release_are_fenced() {
-                Box::pin(super::fence_old_replicas(programs(), $level)).await;
-            }
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            #[ignore = "needs the muxd and demo of that release"]
-            async fn a_cluster_with_the_previous_release_elects_transfers_and_installs_snapshots() {
-                Box::pin(super::mix_versions(programs())).await;
-            }
-        }
-    };
+fn programs() -> PathBuf {
+    std::env::var_os("MUX_TEST_PROGRAMS_0_10").expect("set MUX_TEST_PROGRAMS_0_10").into()
 }
-
-tests_of_release!(from_0_8, "MUX_TEST_PROGRAMS_0_8", 12);
-tests_of_release!(from_0_9, "MUX_TEST_PROGRAMS_0_9", 13);
-tests_of_release!(from_0_10, "MUX_TEST_PROGRAMS_0_10", 14);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the muxd and demo of 0.10.0"]
 async fn with_a_hold_the_previous_release_takes_over_again_and_is_upgraded_a_second_time() {
-    let old = from_0_10::programs();
+    let old = programs();
     let mut world = Box::pin(start_old(&old)).await;
     rises_to(&world, 14).await;
     let shop = add_shop(&world).await;
@@ -102,7 +74,7 @@ async fn with_a_hold_the_previous_release_takes_over_again_and_is_upgraded_a_sec
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the muxd and demo of 0.10.0"]
 async fn the_previous_release_with_an_old_lnd_is_stopped_by_the_charts_guard_or_upgraded_without_the_level() {
-    let mut world = Box::pin(start_old(&from_0_10::programs())).await;
+    let mut world = Box::pin(start_old(&programs())).await;
     rises_to(&world, 14).await;
     let former = world.cluster.replicas[0].dir.join("muxd.toml");
     let names = ["mux-0", "mux-1", "mux-2"];
@@ -127,6 +99,31 @@ async fn the_previous_release_with_an_old_lnd_is_stopped_by_the_charts_guard_or_
     world.set_lnd_version(BOB, "0.22.0-beta").await;
     rises_to(&world, COMMAND_FORMAT).await;
     load.stop().await;
+    world.check_ledger().await;
+}
+
+/// This version creates the Raft log and the archive here. In the test above, it only continues them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the muxd and demo of 0.10.0"]
+async fn the_previous_release_reads_the_files_that_this_version_creates_under_a_hold() {
+    let mut world = Box::pin(TestCluster::start(|options| options.start_as.level_hold = Some(FLOOR))).await;
+    for _ in 0..20 {
+        world.settle_new("archived", 100_000, 2).await;
+    }
+    // Stop one replica cleanly, and leave the others' files to be repaired.
+    end(&mut world, 0).await;
+    world.cluster.kill_replicas().await.unwrap();
+    for replica in &mut world.cluster.replicas {
+        replica.start_as.binary = Some(programs().join("muxd"));
+    }
+    world.cluster.start_replicas().unwrap();
+    world.cluster.wait_ready(SOON).await.unwrap();
+    for at in 0..3 {
+        let is_checked = || async { world.log(at).matches("checked the archive").nth(1).map(drop) };
+        wait_until("the previous release has checked the archive", is_checked).await;
+    }
+    world.settle_new("after the rollback", 100_000, 2).await;
+    world.covering_backup().await;
     world.check_ledger().await;
 }
 
@@ -172,10 +169,13 @@ async fn reload_proxy(world: &mut TestCluster, lnd: usize, program: &Path) {
 }
 
 /// Alice's proxy is upgraded while the replicas are old, and Bob's after them.
-async fn upgrade_under_payments(old: PathBuf, level: u16) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the muxd and demo of 0.10.0"]
+async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxies() {
+    let old = programs();
     let mut world = Box::pin(start_old(&old)).await;
     let demo = Path::new(env!("CARGO_BIN_EXE_demo"));
-    rises_to(&world, level).await;
+    rises_to(&world, FLOOR).await;
     let shop = add_shop(&world).await;
     let order = json!({ "amount_msat": 50_000, "idempotency_key": "order-1" });
     let ordered = shop.call(ADD_INVOICE, order.clone()).await;
@@ -193,13 +193,6 @@ async fn upgrade_under_payments(old: PathBuf, level: u16) {
         for through in 0..3 {
             receive_and_pay(&world, &shop.at_replica(&world.cluster, through), &order, &ordered).await;
         }
-        if at == 0 && level == 12 {
-            let off = world.json(0, &["status"]).await["disabled_guarantees"].to_string();
-            assert!(off.contains("feature level 12"), "{off}");
-            let dir = world.cluster.dir().join("cluster");
-            let rotation = world.try_cli(0, &["keys", "rotate", "--dir", dir.to_str().unwrap()]).await;
-            assert!(rotation.err.contains("needs feature level 13"), "{rotation:?}");
-        }
     }
     rises_to(&world, COMMAND_FORMAT).await;
     receive_and_pay(&world, &shop.at_replica(&world.cluster, 0), &order, &ordered).await;
@@ -208,24 +201,18 @@ async fn upgrade_under_payments(old: PathBuf, level: u16) {
     reload_proxy(&mut world, BOB, demo).await;
     load.wait_for_more(SOME).await;
     load.stop().await;
-    Box::pin(roll_back_too_late(&mut world, old.join("muxd"), level)).await;
+    Box::pin(roll_back_too_late(&mut world, old.join("muxd"))).await;
     receive_and_pay(&world, &shop.at_replica(&world.cluster, 2), &order, &ordered).await;
     world.pay_settled(PaymentPlan::new("ordered", text(&ordered["payment_request"]), 1)).await;
     world.settle_hold(&preimage, held).await;
     world.check_ledger().await;
 }
 
-/// If version 0.8.0 got past the Raft log, it would miss the entries in the write-ahead file, and mark the archive as
-/// damaged for good.
-async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf, level: u16) {
+async fn roll_back_too_late(world: &mut TestCluster, old: PathBuf) {
     world.step(
         "the old version refuses a replica's data at the new level, and this version starts with it again",
     );
-    let causes: &[_] = if level == 12 {
-        &["unknown store format 2"]
-    } else {
-        &["upgrade this replica", "unknown format 15"]
-    };
+    let causes = ["upgrade this replica", "unknown format 15"];
     for is_killed in [true, false] {
         if is_killed {
             world.cluster.replicas[2].process.kill().await.unwrap();
@@ -265,13 +252,16 @@ async fn receive_and_pay(world: &TestCluster, shop: &JsonClient, order: &Value, 
     shop.pay_out().await;
 }
 
-async fn fence_old_replicas(old: PathBuf, level: u16) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the muxd and demo of 0.10.0"]
+async fn replicas_of_the_previous_release_are_fenced() {
+    let old = programs();
     let mut world = Box::pin(TestCluster::start(|options| {
         options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
         options.lnd_proxies = true;
     }))
     .await;
-    rises_to(&world, level).await;
+    rises_to(&world, FLOOR).await;
     let backup = world.covering_backup().await;
     let refused = world.cluster.restore_from_file(&backup, &[]).await.unwrap();
     assert!(refused.code == Some(64) && refused.err.contains("still running"), "{refused:?}");
@@ -291,7 +281,10 @@ async fn fence_old_replicas(old: PathBuf, level: u16) {
 }
 
 /// Replicas 1 and 3 run this version, and the others the old one, which can have another version of openraft.
-async fn mix_versions(old: PathBuf) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the muxd and demo of 0.10.0"]
+async fn a_cluster_with_the_previous_release_elects_transfers_and_installs_snapshots() {
+    let old = programs();
     let mut world = Box::pin(TestCluster::start(|options| {
         options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
         options.replicas = 5;

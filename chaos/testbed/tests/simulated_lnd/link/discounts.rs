@@ -1,7 +1,7 @@
 //! Tests that a link deducts the inbound discount of an HTLC's channel from the fee of the route hint.
 
 use super::lnd::{TestLnd, until};
-use super::payments::{AMOUNT, CHANNEL, TIME, hash, htlc, start_links};
+use super::payments::{new_log, AMOUNT, CHANNEL, TIME, hash, htlc, start_links};
 use mux_proto::lndsim::v1::AddHtlcRequest;
 use mux_proto::routerrpc::ResolveHoldForwardAction::{self as Action, Fail, Settle};
 use mux_raft::consensus::Consensus as _;
@@ -22,7 +22,7 @@ struct DiscountFixture {
 
 impl DiscountFixture {
     async fn start(lnd: TestLnd) -> Self {
-        let (mut config, log) = (lnd.links_config(), Arc::new(LocalConsensus::new(1, TIME)));
+        let (mut config, log) = (lnd.links_config(), new_log());
         config.front_nodes[0].policy.fee_base_msat = FEE_MSAT;
         let links = start_links(config, Arc::clone(&log) as _);
         until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;

@@ -2,7 +2,7 @@
 //! two lookups, or if the link moves.
 
 use super::lnd::{TestLnd, until};
-use super::payments::{AMOUNT, TIME, hash, htlc, start_links};
+use super::payments::{new_log, AMOUNT, TIME, hash, htlc, start_links};
 use super::takeover::ReplicaView;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, ForceCloseRequest, MineBlocksRequest, OpenChannelRequest, SetStageLimitRequest, Stage,
@@ -99,7 +99,7 @@ impl ClaimFixture {
 async fn a_claim_on_a_short_lived_zero_conf_channel_is_proved_without_pending_channels() {
     let lnd = TestLnd::start().await;
     lnd.node.refuse_admin_macaroon("/lnrpc.Lightning/PendingChannels", "permission denied");
-    let rig = ClaimFixture::start(lnd, Arc::new(LocalConsensus::new(1, TIME))).await;
+    let rig = ClaimFixture::start(lnd, new_log()).await;
     rig.pay_and_close(1).await;
     rig.mine(6);
     // A new stream looks the HTLCs up at once.
@@ -110,7 +110,7 @@ async fn a_claim_on_a_short_lived_zero_conf_channel_is_proved_without_pending_ch
 /// Otherwise no verification would ever end while the link moves more often than an owner can read the blocks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_loses_the_link_while_it_reads_blocks_still_proves_the_claim() {
-    let log = Arc::new(LocalConsensus::new(1, TIME));
+    let log = new_log();
     let replica = ReplicaView::new(&log, 1);
     let rig = ClaimFixture::start_on(TestLnd::start().await, log, Arc::clone(&replica) as _).await;
     rig.pay_and_close(1).await;
@@ -133,7 +133,7 @@ async fn a_replica_that_loses_the_link_while_it_reads_blocks_still_proves_the_cl
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_never_saw_the_zero_conf_channels_proves_their_claims() {
-    let first = ClaimFixture::start(TestLnd::start().await, Arc::new(LocalConsensus::new(1, TIME))).await;
+    let first = ClaimFixture::start(TestLnd::start().await, new_log()).await;
     first.pay_and_close(1).await;
     // The scan must start at the earlier commitment, and continue to the later one.
     first.mine(10);
@@ -149,7 +149,7 @@ async fn a_replica_that_never_saw_the_zero_conf_channels_proves_their_claims() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_claim_of_an_equal_part_does_not_settle_a_part_whose_channel_lnd_has_lost() {
     let (lost, kept) = (ALIAS, ALIAS + 1);
-    let first = ClaimFixture::start(TestLnd::start().await, Arc::new(LocalConsensus::new(1, TIME))).await;
+    let first = ClaimFixture::start(TestLnd::start().await, new_log()).await;
     first.open_with_part(lost, 1, AMOUNT / 2);
     first.open_with_part(kept, 1, AMOUNT / 2);
     first.close(lost).await;
@@ -168,7 +168,7 @@ async fn the_claim_of_an_equal_part_does_not_settle_a_part_whose_channel_lnd_has
 /// LND 0.22 stores the preimage of a settle that reaches the channel's link, and then claims without the interceptor.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_is_proved_although_lnd_does_not_deliver_its_htlc_from_the_chain() {
-    let rig = ClaimFixture::start(TestLnd::start().await, Arc::new(LocalConsensus::new(1, TIME))).await;
+    let rig = ClaimFixture::start(TestLnd::start().await, new_log()).await;
     let (lnd, chan_id) = (&rig.lnd, ALIAS + 1);
     lnd.set_flags(|flags| flags.version = Some("0.22.0-beta".into()));
     rig.open_with_part(chan_id, 1, AMOUNT);

@@ -2,6 +2,8 @@
 
 use mux_proto::lndsim::v1::AddHtlcRequest;
 use mux_raft::consensus::Consensus;
+use mux_raft::local::LocalConsensus;
+use mux_raft::machine::Command;
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::{FailReason, FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret, Preimage};
@@ -101,6 +103,13 @@ impl HtlcScreener for TestScreener {
         }
         Some(Preimage(secret.0))
     }
+}
+
+/// Returns the Raft log of a new cluster that takes payments.
+pub(super) fn new_log() -> Arc<LocalConsensus> {
+    let log = LocalConsensus::new(1, TIME);
+    log.commit(Command::raise_feature_level(), None);
+    Arc::new(log)
 }
 
 /// Starts the links with a [`TestScreener`].

@@ -1,7 +1,7 @@
 //! Tests how a link opens, keeps and reopens its interceptor stream.
 
 use super::lnd::{LINK_CERT, LINK_MACAROON, TestLnd, WINDOW_BYTES, until};
-use super::payments::{CHANNEL, POLICY, TIME, TestScreener, forward, hash, htlc};
+use super::payments::{new_log, CHANNEL, POLICY, TIME, TestScreener, forward, hash, htlc};
 use crate::support::{connect, take_slot};
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, AddHtlcsRequest, DropFinalEventsRequest, FreezeReadsRequest, Power, SetHeightRequest,
@@ -53,7 +53,7 @@ fn link_with(lnd: &TestLnd, mut config: LinksConfig) -> LinkFixture {
         backoff_max: Duration::from_millis(200),
         ..LinkTiming::default()
     };
-    let log = Arc::new(LocalConsensus::new(1, TIME));
+    let log = new_log();
     let screener = Arc::new(TestScreener::default());
     let wiring = NodeWiring { met: VerifiedNodes::kept_in(lnd.node.dir()), ..NodeWiring::default() };
     let definition = Definition::without_key(config.definition(&Security::default()));

@@ -1,7 +1,7 @@
 //! Tests the handover of a front node's interceptor stream between two replicas.
 
 use super::lnd::{TIMEOUT, TestLnd, until};
-use super::payments::{TIME, htlc, start_links};
+use super::payments::{new_log, TIME, htlc, start_links};
 use mux_proto::routerrpc::ResolveHoldForwardAction::Settle;
 use mux_raft::consensus::{
     Committed, Consensus, Member, ProposeError, RaftStatus, StateCell, TakeoverRequests,
@@ -164,7 +164,7 @@ struct TakeoverFixture {
 
 impl TakeoverFixture {
     async fn new() -> Self {
-        let log = Arc::new(LocalConsensus::new(1, TIME));
+        let log = new_log();
         Self { lnd: TestLnd::start().await, log, links: BTreeMap::new() }
     }
 
@@ -227,7 +227,6 @@ async fn a_reassigned_link_is_released_immediately_and_the_standby_takes_over() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_kept_until_the_successor_requests_it() {
     let mut rig = TakeoverFixture::new().await;
-    rig.log.commit(Command::raise_feature_level(), None);
     let (owner, clock) = rig.start_owner_with_stopped_clock().await;
     owner.status.send_modify(|status| {
         status.members.entry(2).and_modify(|next| next.reached = Some(BTreeSet::new()));
@@ -246,7 +245,6 @@ async fn a_stream_is_kept_until_the_successor_requests_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_kept_while_its_successor_cannot_take_it() {
     let mut rig = TakeoverFixture::new().await;
-    rig.log.commit(Command::raise_feature_level(), None);
     let (owner, clock) = rig.start_owner_with_stopped_clock().await;
     owner.status.send_modify(|status| {
         status.members.entry(2).and_modify(|next| next.reached = Some(BTreeSet::new()));

@@ -25,8 +25,6 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-/// The feature level from which every replica can fetch a macaroon.
-const LEVEL_MIN: u16 = 12;
 
 const MACAROON_BYTES_MAX: usize = 16 * 1024;
 
@@ -90,12 +88,6 @@ pub(in crate::handlers) async fn join(
         .get()
         .ok_or_else(|| ApiError::Precondition("this server stores no macaroons".into()))?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    if context.read_cluster(State::feature_level) < LEVEL_MIN {
-        let why = format!(
-            "a join needs feature level {LEVEL_MIN}: upgrade every replica, or use `muxcli front-node add`"
-        );
-        return Err(ApiError::Precondition(why).into());
-    }
     let has_paying = paying.is_some();
     let dropped = find(context, &node).and_then(|known| dropped_endpoints(&known, &request));
     let prepared = prepare(context, node, request, (is_budget_admin, paying)).await?;
@@ -108,21 +100,13 @@ pub(in crate::handlers) async fn join(
     let waits: Vec<_> = changed.map(|one| joined.unconfirmed(&one.name)).collect();
     let unconfirmed: BTreeSet<_> = join_all(waits).await.into_iter().flatten().collect();
     let sending = context.read_cluster(|state| context.definition.at(state)).may_pay(&node);
-    let warning = match prepared.macaroons.len() {
-        1 if has_paying => Some(format!(
-            "the paying macaroon was not stored, because that needs feature level {}: upgrade every replica, and join again",
-            level::DEFINITION
-        )),
-        _ if has_paying && context.definition.local().excludes_payer(&node) => {
-            Some(format!("sending through {alias} stays off, because {PAYERS_ARE_LISTED}"))
-        }
-        _ if has_paying && !sending => Some(format!(
-            "sending through {alias} stays off until you run `muxcli front-node sending {alias} on`"
-        )),
-        _ if sending && context.sender.needs_reconciliation() => {
-            Some(format!("no payment can start yet, because {}", not_reconciled()))
-        }
-        _ => None,
+    let warning = if has_paying && context.definition.local().excludes_payer(&node) {
+        Some(format!("sending through {alias} stays off, because {PAYERS_ARE_LISTED}"))
+    } else if has_paying && !sending {
+        Some(format!("sending through {alias} stays off until you run `muxcli front-node sending {alias} on`"))
+    } else {
+        (sending && context.sender.needs_reconciliation())
+            .then(|| format!("no payment can start yet, because {}", not_reconciled()))
     };
     Ok(Response::new(JoinFrontNodeResponse {
         front_node: find(context, &node),
@@ -169,9 +153,9 @@ async fn prepare(
     (is_budget_admin, paying): (bool, Option<Bytes>),
 ) -> Result<PreparedJoin, Status> {
     let definition = &context.definition;
-    let (own, paying_file, has_terms) = context.read_cluster(|state| {
+    let (own, paying_file) = context.read_cluster(|state| {
         let paying_file = definition.local().paying_file(state, &node).cloned();
-        (configured(context, state, &node), paying_file, state.feature_level() >= level::DEFINITION)
+        (configured(context, state, &node), paying_file)
     });
     let settings = settings(context, &node, own, &request)?;
     let policy = policy(context, node, &settings, cltv_delta(context, settings.cltv_delta)?);
@@ -183,7 +167,7 @@ async fn prepare(
     let access = access(&settings, marker.clone())?;
     let mut macaroons =
         vec![NewMacaroon { name: reference::name(&node, &access), marker, bytes: request.macaroon }];
-    if let Some(bytes) = paying.filter(|_| has_terms) {
+    if let Some(bytes) = paying {
         let replaced = match paying_file {
             Some(file) => Some(credential::read_async(&file).await.unwrap_or_default()),
             None => None,
@@ -193,18 +177,14 @@ async fn prepare(
     }
     let mut config = link_config(context, node, &settings.alias, (policy, &access));
     let alias = settings.alias;
-    // The API never changes the address of a configured node.
-    let (command, endpoints) = if has_terms {
         let paying_marker = macaroons.get(1).map(|paying| paying.marker.clone());
         let request =
             JoinRequest { node, alias, policy, access: access.clone(), paying_marker, is_budget_admin };
         let join = context.read_cluster(|state| definition.join(state, request));
         let join = join.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+    // The API never changes the address of a configured node.
         let endpoints = context.read_cluster(|state| definition.configured_endpoints(state, &join));
-        (DefinitionCommand::Join(Box::new(join)).into(), endpoints)
-    } else {
-        (Command::PutFrontNodeAccess { node, alias, policy, access: access.clone() }, own.map(endpoints_of))
-    };
+    let command = DefinitionCommand::Join(Box::new(join)).into();
     let is_certificate_replaced =
         endpoints.iter().flatten().any(|endpoint| matches!(endpoint.tls_cert, CertificateSource::Log(_)));
     if let Some(endpoints) = endpoints {

@@ -60,13 +60,9 @@ fn doubtful(context: &Context, state: &State) -> Vec<NodePubkey> {
     state.front_nodes().map(|front| front.node).filter(is_doubtful).collect()
 }
 
-/// Below feature level 14, the state cannot tell why a node is disabled, so an operator enables it again.
 fn change(state: &State, node: NodePubkey, has_left: bool) -> Option<Command> {
     let is_enabled = state.front_node_mode(&node) == FrontNodeMode::Active;
-    if state.feature_level() >= level::LEFT_NODES {
         // A node that an operator has disabled stays so after its return.
         let differs = if has_left { is_enabled } else { state.definition().left_nodes.contains(&node) };
-        return differs.then(|| DefinitionCommand::SetLeft { node, has_left }.into());
-    }
-    (has_left && is_enabled).then_some(Command::SetFrontNodeDisabled { node, disabled: true })
+    differs.then(|| DefinitionCommand::SetLeft { node, has_left }.into())
 }

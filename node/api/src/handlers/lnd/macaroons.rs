@@ -64,10 +64,6 @@ fn registration(
     bake: &lnrpc::BakeMacaroonRequest,
 ) -> Option<Command> {
     let id = bake.root_key_id;
-    if state.feature_level() < level::APPLICATIONS {
-        let is_new = id != calls::DEFAULT_ROOT_KEY && !state.root_keys().contains_key(&id);
-        return is_new.then_some(Command::SetRootKey { id, revoked: false });
-    }
     let mut permissions: BTreeSet<String> =
         bake.permissions.iter().map(|one| format!("{}:{}", one.entity, one.action)).collect();
     if permissions.iter().map(String::len).sum::<usize>() > PERMISSION_BYTES_MAX {

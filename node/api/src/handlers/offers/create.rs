@@ -38,13 +38,6 @@ pub(in crate::handlers) async fn create(
     check_limits(&request)?;
     let owner = context.requested_owner(&request.application).await?;
     context.consensus.read_barrier().await?;
-    if context.read_cluster(State::feature_level) < level::OFFERS {
-        return Err(ApiError::Precondition(format!(
-            "offers need feature level {}: finish the upgrade to version {}, whose progress `muxcli status` shows",
-            level::OFFERS,
-            level::version_of(level::OFFERS)
-        )));
-    }
     let named = context.read_cluster(|state| named_nodes(state, &request.front_nodes))?;
     let nonce = nonce(context, &request.idempotency_key);
     let earlier = context.read_cluster(|state| state.offer_with_nonce(owner, &nonce).cloned());

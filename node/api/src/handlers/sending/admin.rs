@@ -45,13 +45,11 @@ pub(super) async fn set_budget(
     let command = Command::Sending(Box::new(SendingCommand::SetBudget { root_key, name, limits }));
     // The request id keeps a delayed duplicate from undoing a later change.
     context.submit(command, crate::handlers::context::fresh_request(), deadline).await?;
-    if context.read_cluster(State::feature_level) >= level::APPLICATIONS {
         let command = Command::Application(Box::new(ApplicationCommand::PutRootKey(note)));
         // The budget is set, so the call must not fail for a note that only `macaroon list` shows.
         if let Err(error) = context.submit(command, None, deadline).await {
             tracing::warn!("could not record the name of root key {root_key}: {error}");
         }
-    }
     context.read_cluster(|state| view::budget(state, root_key)).ok_or_else(|| no_budget(root_key))
 }
 
@@ -155,12 +153,6 @@ fn check_sent_amount(
     if !(1..=amount_msat).contains(&sent_msat) {
         return Err(ApiError::Invalid(format!("the settled amount must be from 1 to {amount_msat} msat")));
     }
-    if context.read_cluster(State::feature_level) < level::SENT_AMOUNTS {
-        let version = level::version_of(level::SENT_AMOUNTS);
-        return Err(ApiError::Precondition(format!(
-            "to record a settled amount, upgrade every replica to {version} or later"
-        )));
-    }
     Ok(())
 }
 
@@ -187,10 +179,6 @@ pub(super) async fn set_exclusive(
     let node = request.pub_key.as_ref().try_into();
     let node = node.map_err(|_| ApiError::Invalid("pub_key must have 33 bytes".into()))?;
     context.consensus.read_barrier().await?;
-    if context.read_cluster(State::feature_level) < level::EXCLUSIVE_NODES {
-        let version = level::version_of(level::EXCLUSIVE_NODES);
-        return Err(ApiError::Precondition(format!("upgrade every replica to {version} or later first")));
-    }
     let set = Box::pin(context.sender.set_exclusive(node, request.exclusive));
     let adopted = context.stop.run_until_cancelled(set).await;
     let adopted = adopted.ok_or_else(|| ApiError::Unavailable("this replica is shutting down".into()))??;

@@ -21,6 +21,5 @@ pub(super) fn removals(configured: &[FrontNodeConfig], state: &State) -> Vec<Com
         .front_nodes()
         .filter(is_mistaken)
         .map(remove)
-        .filter(|command| command.level() <= state.feature_level())
         .collect()
 }

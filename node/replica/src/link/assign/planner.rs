@@ -4,7 +4,6 @@ use crate::definition::{self, is_removed};
 use crate::link::config::LinksConfig;
 use crate::zones::ZonesById;
 use mux_raft::consensus::RaftStatus;
-use mux_raft::machine::level::CLAIMS;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
@@ -201,7 +200,7 @@ impl AssignmentPlanner {
                 continue;
             };
             let may_be_claimed =
-                state.feature_level() >= CLAIMS && self.is_just_gone(front.node, reason, now);
+                self.is_just_gone(front.node, reason, now);
             if may_be_claimed || !self.may_move(front.node, reason, now) {
                 continue;
             }

@@ -56,16 +56,14 @@ impl LinkCore {
         // The cluster before a restore may have accepted the HTLC, so only the Raft log may fail it.
         let may_be_accepted = !is_new && !is_lost_log_over(state);
         let hash = entry.hash;
-        if is_covered && (is_new || may_be_accepted || state.feature_level() >= level::REFUSALS) {
+        if is_covered {
             self.admit(htlc, state);
         } else if may_be_accepted {
             self.screen(htlc, state, now);
         } else if may_fail && self.ensure_refused(htlc, state) {
-            let reason =
-                if is_covered { "it may be a replay" } else { "LND did not return its channel's policy" };
             tracing::warn!(
-                circuit_key = %self.key(htlc), payment_hash = %hash, reason,
-                "failing an HTLC back: cannot confirm its inbound discount"
+                circuit_key = %self.key(htlc), payment_hash = %hash,
+                "failing an HTLC back: cannot confirm its inbound discount, because LND did not return its channel's policy"
             );
             self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
         }

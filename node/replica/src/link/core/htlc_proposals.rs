@@ -74,7 +74,7 @@ impl LinkCore {
             }
             let (htlcs, proposals) = batch.into_iter().unzip();
             let pending = PendingProposal::Htlcs { stream: number, htlcs };
-            let command = Command::for_htlcs(state.feature_level(), (node, up.session), proposals, records);
+            let command = Command::for_htlcs((node, up.session), proposals, records);
             self.propose_as((id, spans), pending, command);
         }
     }

@@ -212,7 +212,7 @@ impl LinkCore {
             let reason = FailReason::Temporary { cause: TemporaryCause::GateClosed };
             return self.answer(htlc, ResponseAction::Fail(reason), state, now);
         }
-        if !up && !planted(Mutant::ReplayUnbarred) {
+        if (!up && !planted(Mutant::ReplayUnbarred)) || !state.takes_new_work() {
             return;
         }
         // Failing the HTLC is safe only if no replica can decide to settle it. That holds if it was never proposed

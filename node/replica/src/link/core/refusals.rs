@@ -12,7 +12,6 @@ impl LinkCore {
     /// Returns whether an HTLC that the state lacks may be given up now. If not, the next link report refuses it.
     pub(super) fn ensure_refused(&mut self, htlc: HtlcId, state: &State) -> bool {
         let is_needed = self.backend.replays == ReplayScope::AnyHtlc
-            && state.feature_level() >= level::REFUSALS
             && !state.is_refused(&self.key(htlc));
         let Some(entry) = self.stream.as_mut().and_then(|stream| stream.outstanding.get_mut(&htlc)) else {
             return false;

@@ -101,7 +101,7 @@ impl LinkCore {
             Screened::Offer(proposal) => {
                 entry.proposal = Some(Box::new(ProposedHtlc { on_chain: entry.on_chain, ..*proposal }));
                 // The limit is only a safeguard, because an onion cannot hold that much.
-                if state.feature_level() >= level::PARTS && records.size() <= RECORD_BYTES_PER_ENTRY_MAX {
+                if records.size() <= RECORD_BYTES_PER_ENTRY_MAX {
                     entry.records = records;
                 }
                 if is_discounted {

@@ -212,9 +212,7 @@ impl Writer<'_> {
             batch.records.extend(source.seal_record(&JournalRecord::Calendar(origin, calendar)));
         }
         let voided = source.consensus.state().read(|state| {
-            let is_due =
-                state.has_voided_earlier_invoices() && state.feature_level() >= level::RESTORE_RECORDS;
-            (is_due && !self.has_noted_voiding).then(|| JournalRecord::Voided(state.origin()))
+            (state.has_voided_earlier_invoices() && !self.has_noted_voiding).then(|| JournalRecord::Voided(state.origin()))
         });
         self.has_noted_voiding |= voided.is_some();
         let internal = source.consensus.state().read(|state| {

@@ -27,7 +27,7 @@ pub(crate) async fn distribute_rules(client: &LndClient, consensus: &dyn Consens
             let is_sent = |(revision, at): (u64, Instant)| {
                 revision == state.firewall_revision() && at.elapsed() < REPEAT_INTERVAL
             };
-            state.feature_level() >= level::JAMMING && !sent.is_some_and(is_sent)
+            state.takes_new_work() && !sent.is_some_and(is_sent)
         };
         let due = consensus.state().read(|state| {
             is_due(state).then(|| ClusterRules {

@@ -23,7 +23,6 @@ pub(super) struct LinkAssignment {
     pub(super) is_assigned: bool,
     /// The replica that has the link's session, or else the assigned replica.
     pub(super) owner: Option<ReplicaId>,
-    pub(super) may_claim: bool,
 }
 
 impl Supervisor {
@@ -48,7 +47,7 @@ impl Supervisor {
             self.open_if_due();
         }
         self.send_claim(whose);
-        if is_held && whose.may_claim && !whose.is_assigned && !is_draining && self.core.may_claim() {
+        if is_held && !whose.is_assigned && !is_draining && self.core.may_claim() {
             self.claim_if_due(whose.owner);
         }
         self.set_status(match &self.stream {

@@ -8,7 +8,6 @@ use super::{CatchUpState, Supervisor};
 use crate::link::core::LinkCore;
 use crate::link::status::LinkPhase;
 use mux_raft::machine::Command;
-use mux_raft::machine::level::CLAIMS;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::ReplicaId;
 use muxd_front_node::stream::Stream;
@@ -24,10 +23,10 @@ impl Supervisor {
     /// Opens or closes the stream according to the assignment, the quorum and the liveness of the owner.
     pub(super) fn steer(&mut self) {
         let node = self.parts.front.node;
-        let (assigned_to, owner, level, at) = self.parts.consensus.state().read(|state| {
+        let (assigned_to, owner, at) = self.parts.consensus.state().read(|state| {
             let front = state.front_node(&node);
             let assigned = front.and_then(|front| front.assigned);
-            (assigned, front.and_then(owner_of), state.feature_level(), state.applied().index)
+            (assigned, front.and_then(owner_of), state.applied().index)
         });
         let assigned = assigned_to == Some(self.raft.id);
         self.assigned_since =
@@ -37,7 +36,6 @@ impl Supervisor {
                 at,
                 is_assigned: assigned,
                 owner,
-                may_claim: level >= CLAIMS,
             });
             return self.hand_over_if_draining(assigned);
         }
@@ -45,7 +43,7 @@ impl Supervisor {
         // A takeover that started with a quorum continues during an election, because the failed owner may have been
         // the leader.
         let may_follow =
-            voter && !assigned && level >= CLAIMS && (self.raft.quorum || self.take_over.is_some());
+            voter && !assigned && (self.raft.quorum || self.take_over.is_some());
         // Do not take over before the preflight checks pass if the leader has assigned another live replica: this
         // replica cannot handle HTLCs for the virtual node yet, and the assigned one may be able to.
         let follows = assigned_to.is_some_and(|to| Some(to) != owner && !self.gone.contains(&to));
@@ -69,9 +67,9 @@ impl Supervisor {
         if !self.raft.quorum && desired == DesiredStreamState::Closed {
             self.take_over = None;
         }
-        // Keep the stream until the successor tries to open it (older versions do not announce that). If the successor
+        // Keep the stream until the successor tries to open it. If the successor
         // has crashed, the leader assigns another.
-        let follows = assigned_to.filter(|_| self.raft.quorum && level >= CLAIMS);
+        let follows = assigned_to.filter(|_| self.raft.quorum);
         self.wake_at = None;
         match (desired, self.stream.is_some()) {
             (DesiredStreamState::Closed, true) => {

@@ -101,26 +101,6 @@ fn bootstrap_waits_if_a_peer_lists_different_initial_members() {
     }
 }
 
-/// An older version reports neither its initial members nor whether it is ready to bootstrap.
-#[test]
-fn peers_of_an_older_version_count_as_ready_unless_they_are_initialized() {
-    let older = PeerStatus::default();
-    assert_eq!(
-        judge(BootstrapMarkerState::None, false, &[older.clone(), older.clone()]),
-        BootstrapStep::Ready
-    );
-    assert_eq!(
-        judge(BootstrapMarkerState::None, true, &[older.clone(), older.clone()]),
-        BootstrapStep::Begin
-    );
-    let founded = PeerStatus { initialized: true, ..older.clone() };
-    assert_eq!(
-        judge(BootstrapMarkerState::None, false, std::slice::from_ref(&founded)),
-        BootstrapStep::Wait(BootstrapWaitReason::HasWritten(2))
-    );
-    assert_eq!(judge(BootstrapMarkerState::None, false, &[founded, older]), BootstrapStep::Begin);
-}
-
 #[test]
 fn every_bootstrap_wait_message_names_an_action_for_the_operator() {
     let first_members = &members();

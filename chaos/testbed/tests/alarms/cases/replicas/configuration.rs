@@ -1,5 +1,6 @@
 //! Zones, versions and settings.
 
+use mux_raft::machine::level::FLOOR;
 use super::steps::{AFTER_RESTORE, wait_doctor};
 use crate::case::Case;
 use crate::support::{SOON, TestCluster};
@@ -22,12 +23,10 @@ pub(super) fn two_voters_of_three_in_one_zone_raise_zone_majority() -> Case {
 
 pub(super) fn an_unfinished_upgrade_raises_versions_differ() -> Case {
     Case::new("MuxVersionsDiffer")
-        .options(|options| (options.replicas, options.start_as.feature_level_max) = (3, Some(12)))
-        .standing(&["MuxGuaranteeOff"])
+        .options(|options| (options.replicas, options.start_as.feature_level_max) = (3, Some(FLOOR)))
         .cause(async |world| upgrade(world, 2).await)
         .check(async |world| {
-            let report = wait_doctor(world, 2, "EXPECTED MuxGuaranteeOff").await;
-            assert!(report.out.contains("EXPECTED MuxVersionsDiffer"), "{report:?}");
+            wait_doctor(world, 2, "EXPECTED MuxVersionsDiffer").await;
         })
         .remedy(async |world| {
             for at in [0, 1] {
@@ -38,10 +37,10 @@ pub(super) fn an_unfinished_upgrade_raises_versions_differ() -> Case {
 
 pub(super) fn a_hold_raises_feature_level_held() -> Case {
     Case::new("MuxFeatureLevelHeld")
-        .options(|options| (options.replicas, options.start_as.feature_level_max) = (3, Some(13)))
-        .standing(&["MuxGuaranteeOff", "MuxVersionsDiffer", "MuxMarginNarrow"])
+        .options(|options| (options.replicas, options.start_as.feature_level_max) = (3, Some(FLOOR)))
+        .standing(&["MuxGuaranteeOff", "MuxVersionsDiffer"])
         .cause(async |world| {
-            world.cluster.replicas[1].start_as.level_hold = Some(13);
+            world.cluster.replicas[1].start_as.level_hold = Some(FLOOR);
             for at in [1, 0, 2] {
                 upgrade(world, at).await;
             }
@@ -50,7 +49,7 @@ pub(super) fn a_hold_raises_feature_level_held() -> Case {
             wait_doctor(world, 0, "EXPECTED MuxFeatureLevelHeld").await;
             let status = world.cli(0, &["status"]).await;
             for text in
-                ["13; held by replica 2", "possible, to 0.9.0", "a late settle may have", "To finalise"]
+                ["14; held by replica 2", "possible, to 0.10.0", "To finalise"]
             {
                 assert!(status.contains(text), "{text}: {status}");
             }

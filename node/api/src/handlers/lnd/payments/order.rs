@@ -170,11 +170,7 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
     let of_details = || Destination::of_details(NodePubkey(payee.serialize()), &options, amount_msat);
     let destination =
         invoice.as_ref().map_or_else(of_details, |invoice| Destination::of(invoice, amount_msat));
-    // An older replica could not continue such a payment.
-    let is_early = invoice.is_none() && context.read_cluster(State::feature_level) < level::KEPT_REPORTS;
-    let refusal = why_unpayable(invoice.as_ref(), &options).or_else(|| {
-        is_early.then_some("a payment without a payment request needs feature level 14: finish the upgrade")
-    });
+    let refusal = why_unpayable(invoice.as_ref(), &options);
     let timeout_ms = if timeout_s == 0 { TIMEOUT_S_DEFAULT } else { timeout_s } * 1_000;
     Ok(Order {
         claim: own.filter(|_| refusal.is_none()).and_then(|own| own.claim(&options)),

@@ -11,11 +11,7 @@ fn underpaid(payment: u8, index: u64) -> HtlcRequest {
 }
 
 fn with_hint_fee(discount: Discount) -> CoreFixture {
-    with_hint_fee_at(discount, COMMAND_FORMAT)
-}
-
-fn with_hint_fee_at(discount: Discount, level: u16) -> CoreFixture {
-    let mut rig = CoreFixture::at_level(LocalConsensus::new(ME, TIME), false, level);
+    let mut rig = CoreFixture::new();
     let policy = FrontNodePolicy { scid: FEE_SCID, fee_base_msat: 7, fee_ppm: 0, cltv_delta: 80 };
     rig.apply(Command::PutFrontNode { node: NODE, alias: "n".into(), policy });
     rig.discount = discount;
@@ -48,11 +44,10 @@ fn a_discounted_htlc_waits_until_lnd_confirms_that_it_is_new() {
 
 #[test]
 fn a_refused_htlc_is_refused_again_after_the_discount_has_risen() {
-    for level in [level::REFUSALS - 1, level::REFUSALS] {
         for (discount, is_reopened) in
             [(Discount::TooSmall, false), (Discount::TooSmall, true), (Discount::Unknown, false)]
         {
-            let mut rig = with_hint_fee_at(discount, level);
+            let mut rig = with_hint_fee(discount);
             rig.deliver(underpaid(1, 0));
             rig.pass(1_000);
             (rig.discount, rig.others_pending) = (Discount::Covers, BTreeSet::from([0]));
@@ -62,7 +57,6 @@ fn a_refused_htlc_is_refused_again_after_the_discount_has_risen() {
             rig.deliver(underpaid(1, 0));
             rig.deliver(underpaid(1, 1));
             assert_eq!(rig.sent[1..], [(htlc(0), "fail"), (htlc(1), "settle")], "the replay and the retry");
-        }
     }
 }
 

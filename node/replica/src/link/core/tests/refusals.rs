@@ -74,15 +74,25 @@ fn a_flood_of_refused_htlcs_adds_no_entry_to_the_link_reports() {
 }
 
 #[test]
-fn no_refusal_is_awaited_on_cln_or_below_its_feature_level() {
-    for (kind, level) in [(NodeKind::Cln, level::REFUSALS), (NodeKind::Lnd, level::REFUSALS - 1)] {
-        let mut rig = CoreFixture::at_level(LocalConsensus::new(ME, TIME), false, level);
-        rig.core.backend = kind.properties();
-        rig.open();
-        (rig.keep_look_ups, rig.keep_proposals) = (true, true);
-        rig.deliver(request(1, 0, AMOUNT));
-        rig.pass(60_000);
-        assert_eq!(rig.sent, [(htlc(0), "fail")]);
-        assert!(rig.proposed.iter().all(|command| command.extension().is_none()));
-    }
+fn no_refusal_is_awaited_on_cln() {
+    let mut rig = CoreFixture::new();
+    rig.core.backend = NodeKind::Cln.properties();
+    rig.open();
+    (rig.keep_look_ups, rig.keep_proposals) = (true, true);
+    rig.deliver(request(1, 0, AMOUNT));
+    rig.pass(60_000);
+    assert_eq!(rig.sent, [(htlc(0), "fail")]);
+    assert!(rig.proposed.iter().all(|command| command.extension().is_none()));
+}
+
+#[test]
+fn below_the_floor_a_new_htlc_is_neither_proposed_nor_failed() {
+    let mut rig = CoreFixture::at_level(LocalConsensus::new(ME, TIME), false, level::FLOOR - 1);
+    rig.open();
+    rig.deliver(request(1, 0, AMOUNT));
+    rig.pass(120_000);
+    assert_eq!((rig.htlc_proposals(), rig.sent.len()), (0, 0));
+    rig.apply(Command::raise_feature_level());
+    rig.pass(1_000);
+    assert_eq!(rig.sent, [(htlc(0), "settle")]);
 }

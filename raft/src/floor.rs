@@ -1,0 +1,30 @@
+//! The serving floor: below [`FLOOR`], a cluster takes no new invoices or payments.
+//!
+//! A new cluster, and one that was upgraded from an old release, stays below it until every member has reported its version.
+//! That normally takes about a second, so calls wait instead of failing.
+
+use crate::consensus::{ProposeError, StateCell};
+use crate::machine::State;
+use crate::machine::level::FLOOR;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Waits briefly until the cluster takes new work.
+///
+/// # Errors
+/// [`ProposeError::Unavailable`] if it does not by then, or by `deadline`.
+pub async fn reach(cell: &StateCell, deadline: Instant) -> Result<(), ProposeError> {
+    let (mut applied, deadline) = (cell.watch(), deadline.min(Instant::now() + WAIT_MAX));
+    while !cell.read(State::takes_new_work) {
+        if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
+            let level = cell.read(State::feature_level);
+            return Err(ProposeError::Unavailable(format!(
+                "the cluster is at feature level {level}, and takes no new invoices or payments below level {FLOOR}: start \
+                 every replica with this version, or remove those that are gone"
+            )));
+        }
+    }
+    Ok(())
+}
