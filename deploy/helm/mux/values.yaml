@@ -153,7 +153,7 @@ scheduling:
   tolerations: []
   priorityClassName: ""
 
-# The highest feature level to which the cluster may rise, at least 13. Set it to the current level when you upgrade, so that you
+# The highest feature level to which the cluster may rise, at least 14. Set it to the current level when you upgrade, so that you
 # can roll back, and remove it to finalize the upgrade. A change restarts the replicas.
 featureLevelHold: null
 
@@ -217,7 +217,7 @@ lndProxy:
   # mux-proxy/journal on LND's volume, and the firewall's files are in an emptyDir, which is lost with the pod.
   stateVolume: ""
   # LND's address for peers, as seen from inside its pod, such as 127.0.0.1:9736. Only BOLT 12 offers use it. It overrides
-  # lnd.peer_address in proxy.toml, whose default port is 9735. Leave it empty with an image before 0.8.0.
+  # lnd.peer_address in proxy.toml, whose default port is 9735.
   peerAddress: ""
   # The namespaces of the LND pods, in which monitoring.podMonitor looks for proxies. Defaults to the release's namespace.
   namespaces: []

@@ -93,7 +93,9 @@ api:
 {{- end }}
 metrics:
   listen: 0.0.0.0:9101
-{{- if (.Values.security).clientCertificateSecret }}
+monitoring:
+  min_receivable_sat: {{ toJson .Values.monitoring.minReceivableSat }}
+{{- if .Values.security.clientCertificateSecret }}
 security:
   client_ca: /etc/mux/client-certificate/ca.crt
 {{- end }}
@@ -171,9 +173,11 @@ cltv_delta: {{ .cltvDelta | default 80 | int64 }}
 {{- toYaml $env }}
 {{- end }}
 
-{{- /* Not a MUX__ variable, because 0.9.0 must start with it. */}}
 {{- define "mux.hold.env" -}}
-{{- with .Values.featureLevelHold -}}
+{{- with .Values.featureLevelHold }}
+{{- if lt (int .) 14 }}
+{{- fail "featureLevelHold must be at least 14. With the chart and image of 0.10.0, remove the hold or set it to 14, and wait until `muxcli status` shows level 14. Then upgrade" }}
+{{- end -}}
 - name: MUXD_FEATURE_LEVEL_HOLD
   value: {{ int . | quote }}
 {{- end }}

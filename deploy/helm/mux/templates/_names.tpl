@@ -3,10 +3,23 @@
 {{- end }}
 
 {{- /*
+Helm drops the defaults of a section that is null. `--reuse-values` never adds new defaults, however many upgrades ago they were
+introduced. Every template starts with mux.fullname, which therefore runs this check.
+*/}}
+{{- define "mux.requireSections" -}}
+{{- range list "clnProxy" "console" "jobs" "podSecurityContext" "rbac" "rollout" "security" "serviceAccount" }}
+{{- if not (kindIs "map" (get $.Values .)) }}
+{{- fail (printf "the values lack the defaults of `%s`: remove that section from your values if it is empty, and use --reset-then-reuse-values instead of --reuse-values" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /*
 The base name of all objects. It is truncated so that derived names fit the CronJob limit of 52 characters. Dots are replaced
 because Service names and replica names cannot contain them.
 */}}
 {{- define "mux.fullname" -}}
+{{- include "mux.requireSections" . }}
 {{- $name := include "mux.name" . }}
 {{- $full := ternary .Release.Name (printf "%s-%s" .Release.Name $name) (contains $name .Release.Name) }}
 {{- $full = .Values.fullnameOverride | default $full | replace "." "-" | trunc 40 | trimSuffix "-" }}
@@ -21,13 +34,9 @@ because Service names and replica names cannot contain them.
 {{ .Values.service.name | default (include "mux.fullname" .) }}
 {{- end }}
 
-{{- /*
-Values that were added after chart 0.1.0 are missing under `helm upgrade --reuse-values`, so templates read them with `dig` or in
-parentheses, which tolerate a missing parent.
-*/}}
 {{- define "mux.serviceAccount" -}}
-{{- $account := .Values.serviceAccount | default dict }}
-{{- $account.name | default (ternary (include "mux.fullname" .) "default" (dig "create" true $account)) }}
+{{- $account := .Values.serviceAccount }}
+{{- $account.name | default (ternary (include "mux.fullname" .) "default" $account.create) }}
 {{- end }}
 
 {{- /*
@@ -36,9 +45,9 @@ Roles, an administrator has bound only the replicas' account, so the hooks use i
 */}}
 {{- define "mux.hook.serviceAccount" -}}
 {{- $shared := include "mux.serviceAccount" . }}
-{{- if not (dig "create" true (.Values.serviceAccount | default dict)) }}
+{{- if not .Values.serviceAccount.create }}
 {{- $shared }}
-{{- else if and (not (dig "create" true (.Values.rbac | default dict))) (lookup "v1" "ServiceAccount" .Release.Namespace $shared) }}
+{{- else if and (not .Values.rbac.create) (lookup "v1" "ServiceAccount" .Release.Namespace $shared) }}
 {{- $shared }}
 {{- else }}
 {{- include "mux.fullname" . }}-hooks

@@ -2,7 +2,7 @@
 {{- define "mux.podSpec" -}}
 enableServiceLinks: false
 securityContext:
-  {{- .Values.podSecurityContext | default (include "mux.podSecurity" . | fromYaml) | toYaml | nindent 2 }}
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets:
   {{- toYaml . | nindent 2 }}
@@ -31,21 +31,10 @@ automountServiceAccountToken: false
 {{- /* A hook can run before the chart has created its ServiceAccount. */}}
 {{- define "mux.hook.podSpec" -}}
 {{- $spec := include "mux.job.podSpec" . | fromYaml }}
-{{- if dig "create" true (.Values.serviceAccount | default dict) }}
+{{- if .Values.serviceAccount.create }}
 {{- $spec = omit $spec "serviceAccountName" }}
 {{- end }}
 {{- toYaml $spec }}
-{{- end }}
-
-{{- /* The default of podSecurityContext, for `helm upgrade --reuse-values` from chart 0.1.0. */}}
-{{- define "mux.podSecurity" -}}
-runAsNonRoot: true
-runAsUser: 65532
-runAsGroup: 65532
-fsGroup: 65532
-fsGroupChangePolicy: OnRootMismatch
-seccompProfile:
-  type: RuntimeDefault
 {{- end }}
 
 {{- define "mux.containerSecurity" -}}
@@ -60,7 +49,7 @@ capabilities:
 securityContext:
   {{- include "mux.containerSecurity" . | nindent 2 }}
 resources:
-  {{- (.Values.jobs).resources | default .Values.resources | toYaml | nindent 2 }}
+  {{- .Values.jobs.resources | default .Values.resources | toYaml | nindent 2 }}
 {{- end }}
 
 {{- /* A container of a Job or test that runs this release's image. */}}
@@ -78,7 +67,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
   value: /etc/mux/client/api.pem
 - name: MUXCLI_MACAROON
   value: /etc/mux/client/macaroon
-{{- if (.Values.security).clientCertificateSecret }}
+{{- if .Values.security.clientCertificateSecret }}
 - name: MUXCLI_TLS_CLIENT_CERT
   value: /etc/mux/client/tls.crt
 - name: MUXCLI_TLS_CLIENT_KEY
@@ -98,7 +87,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
     defaultMode: 0440
     sources:
       - secret:
-          {{- with (.Values.security).operatorSecret }}
+          {{- with .Values.security.operatorSecret }}
           name: {{ . | quote }}
           items:
             - key: operator.macaroon
@@ -121,7 +110,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
             - key: api.pem
               path: api.pem
       {{- end }}
-      {{- with (.Values.security).clientCertificateSecret }}
+      {{- with .Values.security.clientCertificateSecret }}
       - secret:
           name: {{ . | quote }}
           items:
@@ -164,7 +153,7 @@ running pod.
   readOnly: true
 {{- end }}
 {{- end }}
-{{- if (.Values.security).clientCertificateSecret }}
+{{- if .Values.security.clientCertificateSecret }}
 - name: client-certificate
   mountPath: /etc/mux/client-certificate
   readOnly: true
@@ -201,7 +190,7 @@ running pod.
     name: {{ .Values.certManager.authorities }}
 {{- end }}
 {{- end }}
-{{- with (.Values.security).clientCertificateSecret }}
+{{- with .Values.security.clientCertificateSecret }}
 - name: client-certificate
   secret:
     secretName: {{ . | quote }}

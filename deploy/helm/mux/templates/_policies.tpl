@@ -31,9 +31,9 @@ podSelector:
 
 {{- /* The Kubernetes API server. Policies apply after a Service's port is translated, so its own port must be listed too. */}}
 {{- define "mux.egress.kubernetes" -}}
-{{- if dig "automountToken" true (.Values.serviceAccount | default dict) -}}
+{{- if .Values.serviceAccount.automountToken -}}
 - ports:
-    {{- range .Values.networkPolicy.kubernetesApiPorts | default (list 443 6443) }}
+    {{- range .Values.networkPolicy.kubernetesApiPorts }}
     - port: {{ . }}
     {{- end }}
   {{- with .Values.networkPolicy.kubernetesApiTo }}

@@ -1,7 +1,7 @@
 {{- /* The pod template of the replicas. It must not depend on `replicas`, so that scaling restarts no pod. */}}
 {{- define "mux.replica" -}}
 {{- $name := include "mux.fullname" . }}
-{{- $token := dig "automountToken" true (.Values.serviceAccount | default dict) -}}
+{{- $token := .Values.serviceAccount.automountToken -}}
 metadata:
   labels:
     {{- include "mux.podLabels" (list . "replica") | nindent 4 }}
@@ -13,8 +13,6 @@ metadata:
 spec:
   {{- include "mux.podSpec" . | nindent 2 }}
   serviceAccountName: {{ include "mux.serviceAccount" . }}
-  # Kubernetes copies the name to this deprecated field. Unless Helm manages both, a rollback to chart 0.1.0 would keep it.
-  serviceAccount: {{ include "mux.serviceAccount" . }}
   automountServiceAccountToken: {{ $token }}
   terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
   # Retry a lost DNS query after 1 s instead of the default 5 s, because replicas resolve each other's names during a
@@ -82,11 +80,11 @@ spec:
         - name: MUXCLI_TLS_CERT
           value: {{ include "mux.authorities" . }}
         {{- end }}
-        {{- if (.Values.security).operatorSecret }}
+        {{- if .Values.security.operatorSecret }}
         - name: MUXCLI_MACAROON
           value: /etc/mux/operator/operator.macaroon
         {{- end }}
-        {{- if (.Values.security).clientCertificateSecret }}
+        {{- if .Values.security.clientCertificateSecret }}
         - name: MUXCLI_TLS_CLIENT_CERT
           value: /etc/mux/client-certificate/tls.crt
         - name: MUXCLI_TLS_CLIENT_KEY
@@ -94,11 +92,6 @@ spec:
         {{- end }}
         - name: MUXD_WAIT_FOR_SPARE
           value: "true"
-        {{- /* Not a MUX__ variable, because an older image would refuse the key. */}}
-        {{- if hasKey .Values.monitoring "minReceivableSat" }}
-        - name: MUXD_MIN_RECEIVABLE_SAT
-          value: {{ int64 .Values.monitoring.minReceivableSat | quote }}
-        {{- end }}
         - name: MUXD_BACKUP_SCHEDULE_FILE
           value: /etc/mux/config/backup-schedule
         {{- include "mux.hold.env" . | nindent 8 }}
@@ -158,7 +151,7 @@ spec:
         - name: bootstrap
           mountPath: /etc/mux/bootstrap
           readOnly: true
-        {{- if (.Values.security).operatorSecret }}
+        {{- if .Values.security.operatorSecret }}
         - name: operator
           mountPath: /etc/mux/operator
           readOnly: true
@@ -175,7 +168,7 @@ spec:
       configMap:
         name: {{ $name }}-bootstrap
         optional: true
-    {{- with (.Values.security).operatorSecret }}
+    {{- with .Values.security.operatorSecret }}
     - name: operator
       secret:
         secretName: {{ . | quote }}

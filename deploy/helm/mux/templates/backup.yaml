@@ -72,7 +72,6 @@ spec:
                 - backup
                 - save
                 - /work/mux.backup
-                {{- /* A flag, so that an image that cannot encrypt fails. */}}
                 {{- range .Values.backup.recipients }}
                 - --recipient={{ . }}
                 {{- end }}

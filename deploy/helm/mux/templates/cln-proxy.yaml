@@ -1,11 +1,11 @@
-{{- $cln := .Values.clnProxy | default dict }}
+{{- $cln := .Values.clnProxy }}
 {{- if $cln.enabled }}
 {{- $patch := regexReplaceAll "(?m)^ *#.*\n" (.Files.Get "files/cln-sidecar.yaml") "" }}
 {{- $patch = $patch | replace "  template:\n" (printf "  template:\n    metadata:\n      annotations: {mux/cluster: %s}\n" (include "mux.cluster" .)) }}
 {{- $patch = regexReplaceAll "image: .*" $patch (printf "image: %s" (include "mux.image" .)) }}
-{{- $patch = $patch | replace "runAsUser: 1000" (printf "runAsUser: %d" (int ($cln.runAsUser | default 1000))) }}
-{{- $patch = $patch | replace "name: lightningd" (printf "name: %s" (quote ($cln.container | default "lightningd"))) }}
-{{- $patch = $patch | replace "name: cln," (printf "name: %s," (quote ($cln.volume | default "cln"))) }}
+{{- $patch = $patch | replace "runAsUser: 1000" (printf "runAsUser: %d" (int $cln.runAsUser)) }}
+{{- $patch = $patch | replace "name: lightningd" (printf "name: %s" (quote $cln.container)) }}
+{{- $patch = $patch | replace "name: cln," (printf "name: %s," (quote $cln.volume)) }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -14,17 +14,16 @@ data:
   {{- end }}
   {{- range $ordinal := until (int (include "mux.count" .)) }}
   {{- $of := dict "root" $ "ordinal" $ordinal }}
-  {{- $identity := include "mux.identity.settings" $of }}
   {{ include "mux.pod" $of }}.identity.toml: |
-    {{- include "mux.toml" (fromYaml $identity) | nindent 4 }}
-  # The complete configuration, for pods that chart 0.1.0 started and that restart before they are upgraded.
-  {{ include "mux.pod" $of }}.toml: |
-    {{- $shared := omit (include "mux.settings" $ | fromYaml) "security" }}
-    {{- include "mux.toml" (mergeOverwrite (fromYaml $identity) $shared) | nindent 4 }}
+    {{- include "mux.toml" (include "mux.identity.settings" $of | fromYaml) | nindent 4 }}
   {{- end }}
+  # The hook of the next upgrade or rollback reads the members from this key, and skips its checks if the key is missing. A rollback
+  # runs the hook that Helm stored with the target revision, so the name must not change.
+  {{ $name }}-0.toml: |
+    {{- include "mux.toml" (include "mux.identity.settings" (dict "root" . "ordinal" 0) | fromYaml) | nindent 4 }}
 ---
 # The replicas add a key when their cluster is bootstrapped. Replicas with empty volumes then refuse to bootstrap it again.
-# From level 14 on, they also record the feature level here, for the hook that validates an image.
+# They also record the feature level here, for the hook that validates an image.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,4 +1,4 @@
-{{- $ingress := (.Values.console | default dict).ingress | default dict }}
+{{- $ingress := .Values.console.ingress }}
 {{- if $ingress.enabled }}
 {{- $name := print (include "mux.fullname" .) "-console" }}
 {{- $host := required "console.ingress.host is required: set it to the console's DNS name" $ingress.host }}

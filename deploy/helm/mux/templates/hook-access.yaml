@@ -8,7 +8,7 @@ annotations:
 {{- end }}
 
 {{- if not .Values.restore.enabled }}
-{{- $account := .Values.serviceAccount | default dict }}
+{{- $account := .Values.serviceAccount }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -22,13 +22,13 @@ spec:
     {{- include "mux.egress.client" . | nindent 4 }}
     {{- include "mux.egress.kubernetes" . | nindent 4 }}
 {{- end }}
-{{- if and (dig "create" true $account) (dig "automountToken" true $account) }}
+{{- if and $account.create $account.automountToken }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "mux.hook.metadata" . | nindent 2 }}
-{{- if dig "create" true (.Values.rbac | default dict) }}
+{{- if .Values.rbac.create }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -1,10 +1,10 @@
 {{- if not .Values.restore.enabled }}
 {{- $name := include "mux.fullname" . }}
 {{- $count := int (include "mux.count" .) }}
-{{- $rollout := .Values.rollout | default dict }}
+{{- $rollout := .Values.rollout }}
 {{- /* `helm upgrade` replaces a hook's Job. `kubectl apply` cannot, because a Job is immutable, so it needs a new name. */}}
 {{- $suffix := ternary "" (print "-" (randAlphaNum 5 | lower)) .Release.IsUpgrade }}
-{{- if dig "checkConfig" true $rollout }}
+{{- if $rollout.checkConfig }}
 # Validates the new configuration with the new image. If it is invalid, or the image does not support the cluster's feature
 # level, the upgrade or rollback fails without changing anything.
 apiVersion: batch/v1
@@ -40,13 +40,11 @@ spec:
         - name: check
           {{- include "mux.job.muxd" . | nindent 10 }}
           args: [check-config, --config=/etc/mux/config/identity.toml]
-          # Options are passed as environment variables, because an older image would refuse an unknown flag.
           env:
             # A missing file is an error, unless the Secrets may not exist yet or this pod lacks the replicas' extra volumes.
             - name: MUXD_CHECK_BEFORE_DEPLOYMENT
               value: {{ or (not .Release.IsUpgrade) .Values.extraVolumeMounts (.Values.config.security).seed_command | empty | not | quote }}
-            # Read when the pod starts, because a rollback does not render the chart. It is absent up to level 13. Images before
-            # 0.10.0 know no higher level, and fail because they take this variable for an unknown setting.
+            # Read when the pod starts, because a rollback does not render the chart. It is absent until a replica records it.
             - name: MUX__IMAGE_MUST_SUPPORT_FEATURE_LEVEL
               valueFrom:
                 configMapKeyRef:
@@ -107,7 +105,7 @@ spec:
         {{- include "mux.podLabels" (list . "members") | nindent 8 }}
     spec:
       {{- /* The token lets the hook learn whether a replica's pod is ready, if it reaches none. */}}
-      {{- $token := dig "automountToken" true (.Values.serviceAccount | default dict) }}
+      {{- $token := .Values.serviceAccount.automountToken }}
       {{- $spec := include "mux.hook.podSpec" . | fromYaml }}
       {{- if $token }}
       {{- $_ := set $spec "serviceAccountName" (include "mux.hook.serviceAccount" .) }}
@@ -135,9 +133,10 @@ spec:
             - name: MUXCLI_PARTITION
               value: {{ .Values.updatePartition | quote }}
             - name: MUXCLI_ALLOW_WITHOUT_SPARE
-              value: {{ $rollout.allowWithoutSpare | default false | quote }}
+              value: {{ $rollout.allowWithoutSpare | quote }}
             - name: MUXCLI_ALLOW_ZONE_MAJORITY
-              value: {{ $rollout.allowZoneMajority | default false | quote }}
+              value: {{ $rollout.allowZoneMajority | quote }}
+            {{- /* `helm upgrade --reuse-values` from 0.10.0 lacks this value. */}}
             - name: MUXCLI_ALLOW_OLD_NODES
               value: {{ $rollout.allowOldNodes | default false | quote }}
           volumeMounts:
@@ -146,7 +145,7 @@ spec:
               mountPath: /etc/mux/former
               readOnly: true
       volumes:
-        # The configuration from before the upgrade.
+        # The members and the revision from before the upgrade.
         - name: former
           configMap:
             name: {{ $name }}

@@ -14,7 +14,7 @@
 {{- with .Values.lndProxy.peerAddress }}
 {{- $patch = $patch | replace "--standby, peer," (printf "--set, \"lnd.peer_address=%s\",\n%s--standby, peer," . (repeat 17 " ")) }}
 {{- end }}
-{{- $sending := .Values.lndProxy.sending | default dict }}
+{{- $sending := .Values.lndProxy.sending }}
 {{- if $sending.enabled }}
 {{- if not (and $sending.paymentMaxSat $sending.dayMaxSat) }}
 {{- fail "lndProxy.sending needs both limits: set paymentMaxSat and dayMaxSat to the most that the replicas may spend through one LND node" }}

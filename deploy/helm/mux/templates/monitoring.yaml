@@ -17,7 +17,7 @@ spec:
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_name]
           targetLabel: instance
-{{- if or .Values.lndProxy.enabled (.Values.clnProxy | default dict).enabled }}
+{{- if or .Values.lndProxy.enabled .Values.clnProxy.enabled }}
 ---
 # Finds the proxies by the name of their port, because the chart does not know the labels of LND's pods.
 apiVersion: monitoring.coreos.com/v1
@@ -55,10 +55,6 @@ spec:
   {{- $rules := .Files.Get "files/rules.yaml" | replace ".*mux.*-backup" (printf "%s-backup" $name) }}
   {{- with .Values.monitoring.runbookUrl }}
   {{- $rules = replace "runbook_url: deploy/runbooks" (printf "runbook_url: %s" (trimSuffix "/" .)) $rules }}
-  {{- end }}
-  {{- /* `helm upgrade --reuse-values` from an older chart does not have the key. */}}
-  {{- if hasKey .Values.monitoring "minReceivableSat" }}
-  {{- $rules = replace "/ 1000 < 100000" (printf "/ 1000 < %d" (int64 .Values.monitoring.minReceivableSat)) $rules }}
   {{- end }}
   {{- $rules | nindent 2 }}
     # Makes MuxNoQuorum fire while no replica is scraped. Your own scrape configuration may give the pods another job.

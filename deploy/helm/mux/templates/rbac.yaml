@@ -1,6 +1,6 @@
 {{- $name := include "mux.fullname" . }}
-{{- $account := .Values.serviceAccount | default dict }}
-{{- if dig "create" true $account }}
+{{- $account := .Values.serviceAccount }}
+{{- if $account.create }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -10,7 +10,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 {{- end }}
-{{- if and (dig "create" true (.Values.rbac | default dict)) (dig "automountToken" true $account) }}
+{{- if and .Values.rbac.create $account.automountToken }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -11,7 +11,7 @@ spec:
   restartPolicy: Never
   # A seed command may need the replicas' identity.
   serviceAccountName: {{ include "mux.serviceAccount" . }}
-  automountServiceAccountToken: {{ dig "automountToken" true (.Values.serviceAccount | default dict) }}
+  automountServiceAccountToken: {{ .Values.serviceAccount.automountToken }}
   {{- if or .Values.extraInitContainers (not .Values.restore.fromClaim) }}
   initContainers:
   {{- end }}

@@ -31,7 +31,8 @@ metadata:
   {{- include "mux.metadata" (list . (print $name "-replicas")) | nindent 2 }}
 spec:
   clusterIP: None
-  # Replicas that chart 0.1.0 started use these names as their Raft addresses.
+  # The hook reaches replicas that are not ready here. These names are also stored data: the Raft log of a cluster that chart 0.1.0
+  # created can list them as the members' addresses.
   publishNotReadyAddresses: true
   selector:
     {{- include "mux.selector" . | nindent 4 }}
@@ -44,7 +45,7 @@ spec:
 {{- $pod := include "mux.pod" (dict "root" $ "ordinal" $ordinal) }}
 ---
 # The Raft address of one replica. A restarted pod has a new IP address, which DNS caches would hide for up to 30 s. The IP
-# address of a Service does not change.
+# address of a Service does not change. The Raft log stores this name.
 apiVersion: v1
 kind: Service
 metadata:
