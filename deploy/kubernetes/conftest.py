@@ -33,10 +33,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     option("--programs", type=absolute, default=DEPLOY.parent / "target/debug", help="directory with muxd and demo")
     option("--chart", type=absolute, default=DEPLOY / "helm/mux", help="directory of the chart under test")
     option("--helm", default="helm", help="the program of Helm 3 or 4")
-    option("--previous-chart", type=absolute, help="directory of the chart of version 0.6.0")
-    option("--previous-muxd", type=absolute, help="muxd of version 0.6.0")
-    option("--rollback-chart", type=absolute, help="directory of the chart of version 0.9.0")
-    option("--rollback-muxd", type=absolute, help="muxd of version 0.9.0")
+    option("--previous-chart", type=absolute, help="directory of the chart of version 0.10.0")
+    option("--previous-muxd", type=absolute, help="muxd of version 0.10.0")
     option("--cluster", type=absolute, help="directory of a local cluster that `python3 -m harness up` started")
     option("--kubeconfig", type=absolute, help="run on the test cluster of this file's current context; requires --image")
     option("--image", help="REPOSITORY:TAG that you passed to `python3 -m harness build-images`")
@@ -63,7 +61,7 @@ def settings(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFacto
             if not local and not option.kubeconfig:
                 # Not under pytest's directory, because the path of a Unix socket is limited to 107 bytes.
                 local = LocalCluster(Path(tempfile.gettempdir()) / f"mux-kubernetes-{secrets.token_hex(4)}")
-                local.start(images, option.programs, {"0.6.0": option.previous_muxd, "0.9.0": option.rollback_muxd})
+                local.start(images, option.programs, option.previous_muxd)
                 stack.callback(local.stop)
         except MissingPrerequisiteError as error:
             skip_missing(error)

@@ -23,8 +23,7 @@ def parse_arguments() -> argparse.Namespace:
         command.add_argument("directory", type=Path, metavar="DIR")
         if name != "down":
             command.add_argument("--programs", type=Path, required=True, metavar="DIR", help="directory with muxd and demo")
-            command.add_argument("--previous-muxd", type=Path, metavar="FILE", help="muxd of version 0.6.0")
-            command.add_argument("--rollback-muxd", type=Path, metavar="FILE", help="muxd of version 0.9.0")
+            command.add_argument("--previous-muxd", type=Path, metavar="FILE", help="muxd of version 0.10.0")
             command.add_argument("--image", default=images.LOCAL_IMAGE, metavar="REPOSITORY:TAG", help="name of the image")
     return parser.parse_args()
 
@@ -36,8 +35,7 @@ def main() -> None:
     if arguments.command == "down":
         cluster.stop()
         return
-    releases = {"0.6.0": arguments.previous_muxd, "0.9.0": arguments.rollback_muxd}
-    sources = images.Images(arguments.image), arguments.programs, releases
+    sources = images.Images(arguments.image), arguments.programs, arguments.previous_muxd
     if arguments.command == "build-images":
         print(*images.build(*sources, arguments.directory), sep="\n")
     elif arguments.command == "load-images":

@@ -6,7 +6,6 @@ import platform
 import shutil
 import tarfile
 import tempfile
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,8 +28,10 @@ class Images:
         """The same muxd under another tag, as the target of upgrades."""
         return f"{self.current}-next"
 
-    def released(self, version: str) -> str:
-        return f"{self.current}-{version}"
+    @property
+    def previous(self) -> str:
+        """The muxd of the previous release."""
+        return f"{self.current}-previous"
 
     @property
     def tools(self) -> str:
@@ -44,8 +45,8 @@ def image_values(image: str) -> dict[str, str]:
     return {"repository": repository, "tag": tag}
 
 
-def build(images: Images, programs: Path, releases: Mapping[str, Path | None], output: Path) -> list[Path]:
-    """Writes the archives into `output`, in the format of `docker save`. `releases` has the muxd of earlier versions."""
+def build(images: Images, programs: Path, previous_muxd: Path | None, output: Path) -> list[Path]:
+    """Writes the archives into `output`, in the format of `docker save`."""
     require("strip", "busybox", "restic", str(programs / "muxd"), str(programs / "demo"))
     output.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="mux-images-") as scratch:
@@ -58,11 +59,10 @@ def build(images: Images, programs: Path, releases: Mapping[str, Path | None], o
             _archive(current, [images.current, images.next], MUXD, output / "mux.tar"),
             _archive(tools, [images.tools], [], output / "tools.tar"),
         ]
-        for version, muxd in releases.items():
-            if muxd:
-                root = Path(scratch) / version.replace(".", "-")
-                run(DEPLOY / "image/lay-out", muxd.parent, root)
-                archives.append(_archive(root, [images.released(version)], MUXD, output / f"{version}.tar"))
+        if previous_muxd:
+            previous = Path(scratch) / "previous"
+            run(DEPLOY / "image/lay-out", previous_muxd.parent, previous)
+            archives.append(_archive(previous, [images.previous], MUXD, output / "previous.tar"))
         return archives
 
 

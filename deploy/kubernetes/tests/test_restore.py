@@ -16,7 +16,7 @@ from harness.tool_pods import pod as tool_pod
 
 INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS = 0x400F
 
-# The procedure of 0.8.0 gave the restored replica a new id.
+# Gives the restored replica a fixed id, which is optional.
 NEW_ID = "cluster.replicaIds={11}"
 
 

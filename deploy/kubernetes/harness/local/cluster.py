@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -49,7 +49,7 @@ class LocalCluster:
         self.kubectl = Kubectl(self.kubeconfig, directory / "cache")
         self._keeper: subprocess.Popen[bytes] | None = None
 
-    def start(self, names: images.Images, programs: Path, releases: Mapping[str, Path | None], detach: bool = False) -> None:
+    def start(self, names: images.Images, programs: Path, previous_muxd: Path | None, detach: bool = False) -> None:
         """Starts the cluster and loads the images. Without `detach`, the cluster stops when this process exits."""
         check_prerequisites()
         self.directory.mkdir(mode=0o700)
@@ -62,7 +62,7 @@ class LocalCluster:
             start_new_session=True,
         )
         try:
-            archives = [images.build_pause(self.directory), *images.build(names, programs, releases, self.directory)]
+            archives = [images.build_pause(self.directory), *images.build(names, programs, previous_muxd, self.directory)]
             until("all nodes are ready", self._nodes_ready, 240)
             self._import(archives)
             self.kubectl.apply(*(_definition(kind, group) for kind, group in CUSTOM_KINDS.items()))
@@ -85,8 +85,8 @@ class LocalCluster:
         os.kill(pid, signal.SIGTERM)
         until("the cluster is removed", lambda: not self.directory.exists(), interval=0.2)
 
-    def load_images(self, names: images.Images, programs: Path, releases: Mapping[str, Path | None]) -> None:
-        self._import(images.build(names, programs, releases, self.directory))
+    def load_images(self, names: images.Images, programs: Path, previous_muxd: Path | None) -> None:
+        self._import(images.build(names, programs, previous_muxd, self.directory))
 
     @contextlib.contextmanager
     def node_powered_off(self, node: str) -> Iterator[None]:
