@@ -23,6 +23,7 @@ mod outage;
 mod sender;
 mod target;
 
+pub use crate::http_client::ByteStream;
 pub use crate::ip_network::{IpRangeParseError, Network};
 pub use allowed::AllowedNetworks;
 pub use allowed::is_refused_destination;
@@ -33,7 +34,7 @@ pub use dispatcher::{Dispatcher, run};
 pub use failures::LatestFailures;
 pub use key::SigningKey;
 pub use message::{Change, Message};
-pub use sender::{ByteStream, ConnectionPool, ResolveError, Sender, SystemNetwork, WebhookNetwork};
+pub use sender::{ConnectionPool, ResolveError, Sender, SystemNetwork, WebhookNetwork};
 pub use target::{Target, WebhookUrlError};
 
 use crate::definition::LocalDefinition;

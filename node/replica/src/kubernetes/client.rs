@@ -1,13 +1,11 @@
 //! Calls the Kubernetes API from inside a pod, with the pod's service account.
 
+use crate::http_client::{ByteStream, cause, http_client};
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use muxd_common::task;
 use muxd_front_node::PinnedCertificates;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
@@ -17,7 +15,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const CALL_MAX: Duration = Duration::from_secs(5);
@@ -65,18 +62,18 @@ impl ApiClient {
         let (namespace, token) = (read("namespace").await?, read("token").await?);
         let request = Request::builder()
             .method(method)
-            .uri(format!("/{group}/namespaces/{}/{resource}", namespace.trim()))
-            .header(HOST, "kubernetes.default.svc")
+            .uri(format!("https://kubernetes.default.svc/{group}/namespaces/{}/{resource}", namespace.trim()))
             .header(USER_AGENT, concat!("muxd/", env!("CARGO_PKG_VERSION")))
             .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
             .header(CONTENT_TYPE, "application/merge-patch+json")
             .body(Full::new(body))?;
-        let tcp = TcpStream::connect((self.host.as_str(), self.port)).await?;
-        let name = ServerName::try_from(self.host.clone())?;
-        let tls = connector(&read("ca.crt").await?)?.connect(name, tcp).await?;
-        let (mut requests, connection) = http1::handshake(TokioIo::new(tls)).await?;
-        let _connection = AbortOnDropHandle::new(task::spawn(connection));
-        let (head, body) = requests.send_request(request).await?.into_parts();
+        let (tls, name) = (connector(&read("ca.crt").await?)?, ServerName::try_from(self.host.clone())?);
+        let address = (self.host.clone(), self.port);
+        let client = http_client(move |_| {
+            let (tls, name, tcp) = (tls.clone(), name.clone(), TcpStream::connect(address.clone()));
+            async move { Ok(Box::new(tls.connect(name, tcp.await?).await?) as Box<dyn ByteStream>) }
+        });
+        let (head, body) = client.request(request).await.map_err(|error| cause(&error))?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
         let body = serde_json::from_slice::<Value>(&body);
         if !head.status.is_success() {

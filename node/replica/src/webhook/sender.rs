@@ -9,19 +9,17 @@ use super::key::SigningKey;
 use super::message::Message;
 use super::target::Target;
 use crate::egress_proxy::EgressProxy;
+use crate::http_client::{ByteStream, HttpClient, cause, http_client};
 use crate::ip_network::Network;
 use crate::joined::reference::digest;
-use anyhow::anyhow;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper_util::client::legacy::{self, connect::capture_connection};
 use mux_raft_io::connect::{alternate, race};
 use muxd_common::public_ip::{is_public, reached};
-use muxd_common::task;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -32,11 +30,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
 
 /// The timeout for the DNS lookup, TCP connection and TLS handshake together.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -50,14 +46,8 @@ const REST_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of response body bytes to read. After a longer body, the connection is closed.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
-/// Maximum size of the response headers, in bytes. hyper requires at least 8 KiB.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-
 /// Maximum age at which a connection is reused. After that, the host name is resolved and validated again.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
-
-/// Maximum number of idle connections per webhook.
-const IDLE_MAX: usize = 8;
 
 /// Maximum number of addresses to try per host name.
 const ADDRESSES_MAX: usize = 4;
@@ -77,11 +67,6 @@ pub trait WebhookNetwork: fmt::Debug + Send + Sync + 'static {
     /// Fails if the connection is refused or the address is unreachable.
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn ByteStream>>;
 }
-
-/// A bidirectional byte stream, such as a TCP connection.
-pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
 /// The operating system's resolver and TCP stack.
 #[derive(Debug)]
@@ -113,22 +98,15 @@ pub struct ResolveError {
 }
 
 /// The HTTP client for webhook deliveries.
+#[derive(Clone, derive_more::Debug)]
 pub struct Sender {
     pub(super) allowed: AllowedNetworks,
     outside: Arc<dyn WebhookNetwork>,
+    #[debug(skip)]
     tls: TlsConnector,
     proxy: Option<EgressProxy>,
     /// Identifies the additional CAs.
     pub(super) authorities: String,
-}
-
-impl fmt::Debug for Sender {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sender")
-            .field("allowed", &self.allowed)
-            .field("outside", &self.outside)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Default for Sender {
@@ -139,34 +117,25 @@ impl Default for Sender {
     }
 }
 
-struct Connection {
-    requests: SendRequest<Full<Bytes>>,
-    since: Instant,
-    _driver: AbortOnDropHandle<()>,
-}
-
-/// The pool of idle connections for one webhook.
-#[derive(Default)]
-pub struct ConnectionPool(Mutex<Vec<Connection>>);
-
-impl fmt::Debug for ConnectionPool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Idle({})", self.0.lock().len())
-    }
-}
+/// The connections of one webhook: their client, and the time of its creation.
+#[derive(Debug, Default)]
+pub struct ConnectionPool(Mutex<Option<(HttpClient, Instant)>>);
 
 impl ConnectionPool {
-    fn take(&self) -> Option<Connection> {
-        let mut idle = self.0.lock();
-        idle.retain(|one| !one.requests.is_closed() && one.since.elapsed() < CONNECTION_AGE_MAX);
-        idle.pop()
+    /// Returns the client, unless its connections may be too old.
+    fn current(&self) -> Option<HttpClient> {
+        self.0
+            .lock()
+            .clone()
+            .filter(|(_, since)| since.elapsed() < CONNECTION_AGE_MAX)
+            .map(|(client, _)| client)
     }
 
-    fn keep(&self, connection: Connection) {
-        let mut idle = self.0.lock();
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
+    fn renew(&self, sender: &Sender) -> HttpClient {
+        let sender = Arc::new(sender.clone());
+        let client = http_client(move |uri| Arc::clone(&sender).connect_in_time(uri));
+        *self.0.lock() = Some((client.clone(), Instant::now()));
+        client
     }
 }
 
@@ -214,13 +183,7 @@ impl Sender {
     /// Returns a sender that may reach the networks of the cluster's definition instead of its own.
     #[must_use]
     pub fn allowing(&self, networks: &[Network]) -> Self {
-        Self {
-            allowed: AllowedNetworks(networks.to_vec()),
-            outside: Arc::clone(&self.outside),
-            tls: self.tls.clone(),
-            proxy: self.proxy.clone(),
-            authorities: self.authorities.clone(),
-        }
+        Self { allowed: AllowedNetworks(networks.to_vec()), ..self.clone() }
     }
 
     /// Resolves a target and returns its allowed addresses.
@@ -270,7 +233,7 @@ impl Sender {
         idle: &ConnectionPool,
     ) -> Result<StatusCode, Failure> {
         let request = || {
-            Request::post(&target.path)
+            Request::post(target.url())
                 .header(HOST, &target.authority)
                 .header(CONTENT_TYPE, "application/json")
                 .header(USER_AGENT, concat!("muxd/", env!("CARGO_PKG_VERSION")))
@@ -280,56 +243,55 @@ impl Sender {
                 .body(Full::new(Bytes::copy_from_slice(&message.body)))
                 .map_err(|error| absent(format!("cannot build a request for the URL: {error}")))
         };
-        if let Some(connection) = idle.take()
-            && let Ok(answered) = send_request(connection, request()?, time_s, idle).await
-        {
-            return answered;
-        }
-        // There was no idle connection, or the receiver had closed it.
-        let connection = timeout(CONNECT_MAX, self.connect(target)).await;
-        let connection = connection.map_err(|_| absent("timed out connecting to the receiver".into()))?;
-        let connection = connection.map_err(|error| absent(format!("{error:#}")))?;
-        match send_request(connection, request()?, time_s, idle).await {
-            Ok(answered) => answered,
-            Err(error) => {
-                Err(absent(format!("the receiver closed the connection without a response: {error}")))
+        if let Some(client) = idle.current() {
+            match send_request(&client, request()?, time_s).await {
+                // The receiver may have closed an idle connection.
+                Err(error) if !error.is_connect() => {}
+                outcome => return outcome.map_err(unanswered)?,
             }
         }
+        send_request(&idle.renew(self), request()?, time_s).await.map_err(unanswered)?
     }
 
-    async fn connect(&self, target: &Target) -> anyhow::Result<Connection> {
-        let (addresses, is_all_external) = self.resolve(target).await.map_err(|error| anyhow!(error.why))?;
+    async fn connect_in_time(self: Arc<Self>, uri: Uri) -> io::Result<Box<dyn ByteStream>> {
+        let target = Target::parse(&uri.to_string()).map_err(io::Error::other)?;
+        let stream = timeout(CONNECT_MAX, self.connect(&target)).await;
+        stream.map_err(|_| io::Error::other("timed out connecting to the receiver"))?
+    }
+
+    async fn connect(&self, target: &Target) -> io::Result<Box<dyn ByteStream>> {
+        let (addresses, is_all_external) = self.resolve(target).await.map_err(io::Error::other)?;
         // Many proxies allow only names. If one resolves the name differently, TLS keeps the request from another host.
         if let Some(proxy) = self
             .proxy
             .as_ref()
             .filter(|_| is_all_external && target.is_encrypted && target.address().is_none())
         {
-            let tunnel = proxy.tunnel(&*self.outside, &format!("{}:{}", target.host, target.port)).await?;
-            return Ok(self.secure(tunnel, target).await?);
+            let tunnel = proxy.tunnel(&self.outside, &format!("{}:{}", target.host, target.port)).await?;
+            return self.secure(tunnel, target).await;
         }
         let attempt = |address| async move {
             self.connect_to(address, target)
                 .await
                 .map_err(|error| io::Error::other(format!("{address}: {error}")))
         };
-        Ok(race(addresses, attempt).await?)
+        race(addresses, attempt).await
     }
 
-    async fn connect_to(&self, address: SocketAddr, target: &Target) -> io::Result<Connection> {
+    async fn connect_to(&self, address: SocketAddr, target: &Target) -> io::Result<Box<dyn ByteStream>> {
         let stream = match self.proxy.as_ref().filter(|_| is_external(&address)) {
-            Some(proxy) => proxy.tunnel(&*self.outside, &address.to_string()).await?,
+            Some(proxy) => proxy.tunnel(&self.outside, &address.to_string()).await?,
             None => self.outside.connect(address).await?,
         };
         self.secure(stream, target).await
     }
 
-    async fn secure(&self, stream: Box<dyn ByteStream>, target: &Target) -> io::Result<Connection> {
+    async fn secure(&self, stream: Box<dyn ByteStream>, target: &Target) -> io::Result<Box<dyn ByteStream>> {
         if !target.is_encrypted {
-            return open(stream).await;
+            return Ok(stream);
         }
         let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
-        open(self.tls.connect(name, stream).await?).await
+        Ok(Box::new(self.tls.connect(name, stream).await?))
     }
 }
 
@@ -337,41 +299,35 @@ fn is_external(address: &SocketAddr) -> bool {
     is_public(reached(address.ip()))
 }
 
-async fn open(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> io::Result<Connection> {
-    let handshake = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(stream));
-    let (requests, connection) = handshake.await.map_err(io::Error::other)?;
-    let driver = task::spawn(async move {
-        // The pending request also receives any connection error.
-        let _ = connection.await;
-    });
-    Ok(Connection { requests, since: Instant::now(), _driver: AbortOnDropHandle::new(driver) })
-}
-
-/// Sends a request on a connection, and returns the receiver's result.
+/// Sends a request, and returns the receiver's result.
 ///
 /// # Errors
-/// Fails if the connection is broken. The request may succeed on another connection.
+/// Fails if there is no connection, or if it breaks.
 async fn send_request(
-    mut connection: Connection,
-    request: Request<Full<Bytes>>,
+    client: &HttpClient,
+    mut request: Request<Full<Bytes>>,
     time_s: u64,
-    idle: &ConnectionPool,
-) -> Result<Result<StatusCode, Failure>, hyper::Error> {
-    let sending = async {
-        connection.requests.ready().await?;
-        connection.requests.send_request(request).await
+) -> Result<Result<StatusCode, Failure>, legacy::Error> {
+    let mut connection = capture_connection(&mut request);
+    let deadline = async {
+        drop(connection.wait_for_connection_metadata().await);
+        sleep(ANSWER_MAX).await;
     };
-    let answer = match timeout(ANSWER_MAX, sending).await {
-        Ok(answer) => answer?,
-        Err(_) => return Ok(Err(absent(format!("no answer within {} seconds", ANSWER_MAX.as_secs())))),
+    let answer = tokio::select! {
+        biased;
+        answer = client.request(request) => answer?,
+        () = deadline => return Ok(Err(absent(format!("no answer within {} seconds", ANSWER_MAX.as_secs())))),
     };
     let judged = judge(&answer, time_s);
     // Only the status matters. If the body arrives quickly, read it so that the connection can be reused.
-    let rest = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect();
-    if matches!(timeout(REST_MAX, rest).await, Ok(Ok(_))) {
-        idle.keep(connection);
-    }
+    let _ = timeout(REST_MAX, Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect()).await;
     Ok(judged)
+}
+
+fn unanswered(error: legacy::Error) -> Failure {
+    let prefix =
+        if error.is_connect() { "" } else { "the receiver closed the connection without a response: " };
+    absent(format!("{prefix}{}", cause(&error)))
 }
 
 fn judge(answer: &Response<Incoming>, time_s: u64) -> Result<StatusCode, Failure> {

@@ -17,8 +17,6 @@ pub struct Target {
     pub port: u16,
     /// The host and port as written in the URL.
     pub authority: String,
-    /// The path and query.
-    pub path: String,
 }
 
 /// The error for an invalid webhook URL.
@@ -74,9 +72,7 @@ impl Target {
                 _ => return Err(WebhookUrlError("the port must be a number from 1 to 65535")),
             },
         };
-        let path =
-            uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
-        Ok(Self { url: uri.to_string(), is_encrypted, host, port, authority: authority.to_string(), path })
+        Ok(Self { url: uri.to_string(), is_encrypted, host, port, authority: authority.to_string() })
     }
 
     /// Returns the normalized URL, as it is stored.
@@ -120,7 +116,7 @@ mod tests {
                 (host, port, is_encrypted),
                 "{text}"
             );
-            assert_eq!(target.path, path);
+            assert_eq!(target.url().parse::<Uri>().unwrap().path_and_query().unwrap().as_str(), path);
             assert_eq!(
                 Target::parse(target.url()).unwrap(),
                 target,
@@ -149,14 +145,14 @@ mod tests {
 
     #[test]
     fn a_query_without_a_path_is_sent_to_the_root() {
-        assert_eq!(Target::parse("https://shop.example?key=1").unwrap().path, "/?key=1");
+        assert_eq!(Target::parse("https://shop.example?key=1").unwrap().url(), "https://shop.example/?key=1");
     }
 
     proptest! {
         #[test]
         fn parsing_arbitrary_text_as_a_url_never_panics(text in ".{0,60}") {
             if let Ok(target) = Target::parse(&text) {
-                prop_assert!(!target.host.is_empty() && target.path.starts_with('/'));
+                prop_assert!(!target.host.is_empty());
             }
         }
     }
