@@ -4,14 +4,13 @@
 //! of the replica's processing time, and its further calls wait. That bound spares an application that is alone.
 //! The calls that need no macaroon have one more share, because any application can make them without a name.
 
-mod account;
 mod calls;
 
 pub(crate) use calls::share_replica;
 
-use account::TimeAccount;
 use mux_raft::consensus::Consensus;
 use mux_raft::types::{ApplicationId, LogIndex};
+use muxd_common::rate::{Rate, RateLimiter};
 use muxd_common::task;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -23,6 +22,10 @@ use tokio::time::{Instant, sleep};
 
 /// How long after its last call, invoice or payment another client still counts as using the cluster.
 const ACTIVE_FOR: Duration = Duration::from_secs(60);
+
+/// The rate of an account, whose tokens are microseconds. An application may spend one second ahead without waiting. Its
+/// overdraft is at most one second, so that one expensive call does not block its next ones for long.
+const ACCOUNT: Rate = Rate::per_second(1_000_000, 1_000_000).with_debt_max(1_000_000);
 
 /// Each of an application's two accounts earns one in this many seconds of each worker thread. Only a call's own code is
 /// timed, and TLS, HTTP/2 and Raft take several times as long.
@@ -78,7 +81,8 @@ pub(crate) struct ApplicationShare {
     common: Arc<CommonUsage>,
     workers: u32,
     /// The time of ordinary calls, and that of essential ones, so that neither kind delays the other.
-    accounts: [Mutex<TimeAccount>; 2],
+    accounts: [Mutex<RateLimiter>; 2],
+    started: Instant,
     /// Lets the waiting calls proceed in order.
     queue: tokio::sync::Mutex<()>,
     /// The number of delays so far.
@@ -124,7 +128,8 @@ impl ReplicaShares {
                 id,
                 common: Arc::clone(&self.common),
                 workers: u32::try_from(workers).unwrap_or(u32::MAX).max(1),
-                accounts: [(); 2].map(|()| Mutex::new(TimeAccount::new(Instant::now()))),
+                accounts: Default::default(),
+                started: Instant::now(),
                 queue: tokio::sync::Mutex::default(),
                 delays: AtomicU32::new(0),
                 open: OpenCalls::default(),
@@ -140,13 +145,14 @@ impl ReplicaShares {
 
 impl ApplicationShare {
     /// Returns the account of the current call.
-    fn account(&self) -> &Mutex<TimeAccount> {
+    fn account(&self) -> &Mutex<RateLimiter> {
         &self.accounts[usize::from(is_essential())]
     }
 
     /// Charges processing time to the current call's account.
     pub(crate) fn charge(&self, spent: Duration) {
-        self.account().lock().charge(Instant::now(), self.price(spent));
+        let price = u64::try_from(self.price(spent).as_micros()).unwrap_or(u64::MAX);
+        self.account().lock().charge(ACCOUNT, price, self.started.elapsed());
     }
 
     /// Returns the time in which the application earns `spent`.
@@ -214,7 +220,7 @@ impl ApplicationShare {
 
     /// Returns how long the application must wait until it is within its share of the time again.
     fn overdraft(&self) -> Option<Duration> {
-        let overdraft = self.account().lock().overdraft(Instant::now());
+        let overdraft = self.account().lock().wait(ACCOUNT, 0, self.started.elapsed());
         (!overdraft.is_zero() && self.is_shared()).then_some(overdraft)
     }
 

@@ -1,5 +1,6 @@
-//! Rate limits. Times come from a monotonic clock.
+//! Paces outgoing messages. Times come from a monotonic clock.
 
+use muxd_common::rate::{Rate, RateLimiter};
 use std::time::Duration;
 
 /// The bytes of an `onion_message` before its packet: the type, the path key and the length.
@@ -11,59 +12,34 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long a client's message may wait. Strangers cannot take the turns beyond [`ANSWER_WAIT_MAX`].
 const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A token bucket that can go into debt.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Bucket {
-    per_second: u32,
-    burst: Duration,
-    full_at: Duration,
-}
-
-impl Bucket {
-    /// Creates a full bucket that holds the tokens of the period `burst`.
-    pub(crate) fn new(per_second: u32, burst: Duration) -> Self {
-        Self { per_second: per_second.max(1), burst, full_at: Duration::ZERO }
-    }
-
-    /// Takes tokens if they are available within `wait_max`, and returns how long to wait for them.
-    pub(crate) fn take(&mut self, tokens: usize, wait_max: Duration, now: Duration) -> Option<Duration> {
-        let full_at = self.full_at.max(now) + Duration::from_secs(tokens as u64) / self.per_second;
-        let wait = full_at.saturating_sub(now + self.burst);
-        if wait > wait_max {
-            return None;
-        }
-        self.full_at = full_at;
-        Some(wait)
-    }
-}
+/// Allows bursts of 20, because LND starts to drop when 40 messages of one peer are waiting.
+const MESSAGES: Rate = Rate::per_second(400, 20);
 
 /// Keeps outgoing messages below the limits at which a node silently drops them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendPace {
-    bytes: Bucket,
-    /// Allows bursts of 20, because LND starts to drop when 40 messages of one peer are waiting.
-    messages: Bucket,
+    byte_rate: Rate,
+    bytes: RateLimiter,
+    messages: RateLimiter,
 }
 
 impl SendPace {
     pub(crate) fn new(bytes_per_second: u32) -> Self {
-        Self {
-            bytes: Bucket::new(bytes_per_second, Duration::from_secs(3)),
-            messages: Bucket::new(400, Duration::from_millis(50)),
-        }
+        let byte_rate = Rate::per_second(bytes_per_second, 3 * u64::from(bytes_per_second));
+        Self { byte_rate, bytes: RateLimiter::default(), messages: RateLimiter::default() }
     }
 
     /// Returns whether so much is waiting that the answer to another request would probably get no turn.
-    pub(crate) fn is_backlogged(mut self, now: Duration) -> bool {
-        self.bytes.take(0, ANSWER_WAIT_MAX / 4, now).is_none()
+    pub(crate) fn is_backlogged(&self, now: Duration) -> bool {
+        self.bytes.wait(self.byte_rate, 0, now) > ANSWER_WAIT_MAX / 4
     }
 
     /// Reserves a turn for a packet, and returns how long to wait for it.
     pub(crate) fn reserve(&mut self, bytes: usize, is_for_client: bool, now: Duration) -> Option<Duration> {
         let wait_max = if is_for_client { CLIENT_WAIT_MAX } else { ANSWER_WAIT_MAX };
         let mut after = *self;
-        let for_bytes = after.bytes.take(HEADER_BYTES + bytes, wait_max, now)?;
-        let for_message = after.messages.take(1, wait_max, now)?;
+        let for_bytes = after.bytes.reserve(self.byte_rate, (HEADER_BYTES + bytes) as u64, wait_max, now)?;
+        let for_message = after.messages.reserve(MESSAGES, 1, wait_max, now)?;
         *self = after;
         Some(for_bytes.max(for_message))
     }

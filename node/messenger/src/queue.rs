@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::pace::Bucket;
+use muxd_common::rate::{Rate, RateLimiter};
 use muxd_offers::message::OnionMessage;
 use secp256k1::PublicKey;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The rate limit, which is about the rate at which LND relays replies. A large request counts once for every
 /// [`BYTES_PER_REQUEST`].
-const REQUESTS_PER_SECOND: u32 = 40;
+const REQUESTS: Rate = Rate::per_second(40, 4);
 const BYTES_PER_REQUEST: usize = 4_096;
 
 /// A burst is spread over at most this time, because answering it at once would take the replicas' CPUs from HTLCs.
@@ -85,7 +85,7 @@ struct ReplyPath {
 /// The requests that no replica has confirmed yet, and the replies that replicas expect.
 pub(crate) struct Queue {
     request_path_key: PublicKey,
-    rate: Bucket,
+    rate: RateLimiter,
     requests: BTreeMap<u64, Request>,
     last_id: u64,
     bytes: usize,
@@ -98,7 +98,7 @@ impl Queue {
     pub(crate) fn new(request_path_key: PublicKey) -> Self {
         Self {
             request_path_key,
-            rate: Bucket::new(REQUESTS_PER_SECOND, Duration::from_millis(100)),
+            rate: RateLimiter::default(),
             requests: BTreeMap::new(),
             last_id: 0,
             bytes: 0,
@@ -194,7 +194,8 @@ impl Queue {
 
     fn enqueue(&mut self, message: OnionMessage, now: Duration) {
         let bytes = message.packet.len();
-        let Some(wait) = self.rate.take(bytes.div_ceil(BYTES_PER_REQUEST).max(1), TURN_WAIT_MAX, now) else {
+        let requests = bytes.div_ceil(BYTES_PER_REQUEST).max(1) as u64;
+        let Some(wait) = self.rate.reserve(REQUESTS, requests, TURN_WAIT_MAX, now) else {
             return self.outputs.push(Output::Dropped(DropReason::RateLimited));
         };
         self.last_id += 1;

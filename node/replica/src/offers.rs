@@ -28,6 +28,7 @@ use mux_raft::blocking::{BlockingWork, WorkFailed};
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::State;
 use mux_raft::types::NodePubkey;
+use muxd_common::rate::Pacer;
 use muxd_common::task;
 use muxd_lightning::keys::{ClusterKeys, Network};
 use parking_lot::Mutex;
@@ -72,7 +73,7 @@ pub struct OfferMessenger {
     awaited_replies: Mutex<BTreeMap<PublicKey, fetch::AwaitedReply>>,
     /// The lookups in the graph for the nodes whose paths are down.
     route_checks: Mutex<BTreeMap<NodePubkey, reachability::RouteCheck>>,
-    pacer: limits::Pacer,
+    pacer: Pacer,
     barrier: limits::SharedBarrier,
     draining: CancellationToken,
 }
@@ -92,7 +93,7 @@ impl OfferMessenger {
             paths: watch::Sender::default(),
             awaited_replies: Mutex::default(),
             route_checks: Mutex::default(),
-            pacer: limits::Pacer::new(),
+            pacer: Pacer::new(limits::JOBS),
             barrier: limits::SharedBarrier::default(),
             draining: CancellationToken::new(),
         })

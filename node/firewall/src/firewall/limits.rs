@@ -2,16 +2,16 @@
 
 use super::{Firewall, HtlcState, TrackedHtlc};
 use crate::rules::{Limit, Mode, Scope};
+use muxd_common::rate::{Rate, RateLimiter};
 use muxd_lightning::htlc::HtlcId;
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// The size of each token bucket, as in circuitbreaker.
-const BURST: u128 = 10;
-
-/// One token. With this unit, a rate per hour refills a whole number of units per nanosecond.
-const TOKEN: u128 = 3_600_000_000_000;
+/// Returns the rate of a limit's token bucket, which holds 10 tokens as in circuitbreaker.
+fn rate_of(limit: &Limit) -> Option<Rate> {
+    limit.max_hourly_rate.map(|rate| Rate::per_hour(rate.get(), 10).with_debt_max(0))
+}
 
 /// A rule that a forward can break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,23 +104,15 @@ impl Usage {
 #[derive(Debug, Default)]
 pub(super) struct Limiter {
     pub(super) pending: Usage,
-    /// What the token bucket lacked to be full at `spent_at`.
-    spent: u128,
-    spent_at: Duration,
+    tokens: RateLimiter,
     pub(super) queue: VecDeque<HtlcId>,
 }
 
 impl Limiter {
-    fn spent(&self, now: Duration, hourly_rate: NonZeroU64) -> u128 {
-        let refill = now.saturating_sub(self.spent_at).as_nanos().saturating_mul(hourly_rate.get().into());
-        self.spent.saturating_sub(refill)
-    }
-
     /// Returns the limits that one more forward would exceed.
     fn exceeded(&self, now: Duration, limit: &Limit, msat: u64) -> impl Iterator<Item = Cause> + use<> {
         let is_above = |value: u64, most: Option<NonZeroU64>| most.is_some_and(|most| value > most.get());
-        let has_no_token =
-            limit.max_hourly_rate.is_some_and(|rate| self.spent(now, rate) > (BURST - 1) * TOKEN);
+        let has_no_token = rate_of(limit).is_some_and(|rate| !self.tokens.wait(rate, 1, now).is_zero());
         let checks = [
             (Cause::Block, limit.mode == Mode::Block),
             (Cause::MaxHtlcAmount, is_above(msat, limit.max_htlc_msat)),
@@ -202,10 +194,8 @@ impl Firewall {
 
     pub(super) fn take_tokens(&mut self, now: Duration, htlc: &TrackedHtlc) {
         for scope in htlc.scopes() {
-            if let Some(rate) = self.rules.limit_for(scope).and_then(|(_, limit)| limit.max_hourly_rate) {
-                let limiter = self.limiters.entry(scope).or_default();
-                limiter.spent = (limiter.spent(now, rate) + TOKEN).min(BURST * TOKEN);
-                limiter.spent_at = now;
+            if let Some(rate) = self.rules.limit_for(scope).and_then(|(_, limit)| rate_of(&limit)) {
+                self.limiters.entry(scope).or_default().tokens.charge(rate, 1, now);
             }
         }
     }
@@ -254,8 +244,8 @@ impl Firewall {
         self.tick(now);
         let rules = &self.rules;
         self.limiters.retain(|scope, limiter| {
-            let rate = rules.limit_for(*scope).and_then(|(_, limit)| limit.max_hourly_rate);
-            let is_full = rate.is_none_or(|rate| limiter.spent(now, rate) == 0);
+            let rate = rules.limit_for(*scope).and_then(|(_, limit)| rate_of(&limit));
+            let is_full = rate.is_none_or(|rate| limiter.tokens.is_full(rate, now));
             limiter.pending.htlcs > 0 || !limiter.queue.is_empty() || !is_full
         });
     }

@@ -1,7 +1,7 @@
 //! The rate limits of one class of callers.
 
+use muxd_common::rate::{Rate, RateLimiter};
 use parking_lot::Mutex;
-use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tonic::Status;
@@ -22,9 +22,9 @@ impl Limits {
     pub(super) fn new() -> Self {
         Self {
             requests: Semaphore::new(REQUESTS_MAX),
-            channels: Quota::new("channel lookups", Duration::from_millis(50), 40),
-            nodes: Quota::new("route searches", Duration::from_millis(200), 100),
-            connections: Quota::new("new connections", Duration::from_secs(20), 3),
+            channels: Quota::new("channel lookups", Rate::per_second(20, 40)),
+            nodes: Quota::new("route searches", Rate::per_second(5, 100)),
+            connections: Quota::new("new connections", Rate::per_hour(180, 3)),
         }
     }
 
@@ -33,33 +33,27 @@ impl Limits {
     }
 }
 
-/// A token bucket that can go into debt, because the cost of a call is known only afterwards.
+/// The limit for one kind of call.
 pub(super) struct Quota {
     name: &'static str,
-    interval: Duration,
-    burst: u32,
-    full_at: Mutex<Instant>,
+    rate: Rate,
+    started: Instant,
+    limiter: Mutex<RateLimiter>,
 }
 
 impl Quota {
-    fn new(name: &'static str, interval: Duration, burst: u32) -> Self {
-        Self { name, interval, burst, full_at: Mutex::new(Instant::now()) }
+    fn new(name: &'static str, rate: Rate) -> Self {
+        Self { name, rate, started: Instant::now(), limiter: Mutex::default() }
     }
 
     pub(super) fn take(&self) -> Result<(), Status> {
-        let (mut full_at, now) = (self.full_at.lock(), Instant::now());
-        let later = now.max(*full_at) + self.interval;
-        if later > now + self.interval * self.burst {
-            return Err(exhausted(self.name));
-        }
-        *full_at = later;
-        Ok(())
+        let has_token = self.limiter.lock().take(self.rate, self.started.elapsed());
+        if has_token { Ok(()) } else { Err(exhausted(self.name)) }
     }
 
-    /// Takes more tokens for a call that has been made.
+    /// Takes more tokens for a call that has been made, because its cost is known only afterwards.
     pub(super) fn charge(&self, tokens: usize) {
-        let mut full_at = self.full_at.lock();
-        *full_at = Instant::now().max(*full_at) + self.interval * u32::try_from(tokens).unwrap_or(self.burst);
+        self.limiter.lock().charge(self.rate, tokens as u64, self.started.elapsed());
     }
 }
 

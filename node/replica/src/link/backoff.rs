@@ -1,45 +1,21 @@
 use super::LinkTiming;
-use muxd_front_node::LndError;
+use muxd_common::backoff::{Backoff, BackoffPolicy};
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// Exponential backoff for reconnects. Callers add jitter, so that replicas that lost a node together do not all
+/// Returns the backoff for reconnects. Callers add jitter, so that replicas that lost a node together do not all
 /// reconnect at once.
 ///
 /// The limit is low, because a restarted node fails every HTLC until a replica holds its stream. It is high only for
 /// errors that need an operator, for which LND logs every attempt.
-#[derive(Debug)]
-pub(super) struct Backoff {
-    next: Duration,
-    /// Sum of the delays since the last success.
-    paused: Duration,
-    timing: LinkTiming,
-}
-
-impl Backoff {
-    pub(super) fn new(timing: &LinkTiming) -> Self {
-        Self { next: timing.backoff_min, paused: Duration::ZERO, timing: *timing }
-    }
-
-    /// Returns to the initial delay after a success.
-    pub(super) fn reset(&mut self) {
-        self.next = self.timing.backoff_min;
-        self.paused = Duration::ZERO;
-    }
-
-    /// Records a failure and returns the delay before the next attempt. Apply [`jitter`] to the result.
-    pub(super) fn failed(&mut self, error: &LndError) -> Duration {
-        let timing = &self.timing;
-        let longest = match error {
-            LndError::Refused(_) => timing.backoff_max,
-            _ if self.paused < timing.backoff_soon_for => timing.backoff_soon,
-            _ => timing.backoff_later,
-        };
-        let pause = self.next.min(longest);
-        self.next = pause.saturating_mul(2).min(timing.backoff_max);
-        self.paused = self.paused.saturating_add(pause);
-        pause
-    }
+pub(super) fn reconnect_backoff(timing: &LinkTiming) -> Backoff {
+    Backoff::new(BackoffPolicy {
+        min: timing.backoff_min,
+        soon: timing.backoff_soon,
+        soon_for: timing.backoff_soon_for,
+        later: timing.backoff_later,
+        max: timing.backoff_max,
+    })
 }
 
 /// Returns a random duration between `duration` and twice `duration`.
@@ -55,28 +31,23 @@ fn spread(duration: Duration, chance: f64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use muxd_front_node::Refusal;
 
     /// Returns the start time and length of each delay during an outage of length `gone_for`.
-    fn pauses(gone_for: Duration, chance: f64, error: &LndError) -> Vec<(Duration, Duration)> {
-        let mut backoff = Backoff::new(&LinkTiming::default());
+    fn pauses(gone_for: Duration, chance: f64, needs_operator: bool) -> Vec<(Duration, Duration)> {
+        let mut backoff = reconnect_backoff(&LinkTiming::default());
         let (mut gone, mut pauses) = (Duration::ZERO, Vec::new());
         while gone < gone_for {
-            let pause = spread(backoff.failed(error), chance);
+            let pause = spread(backoff.failed(needs_operator), chance);
             pauses.push((gone, pause));
             gone += pause;
         }
         pauses
     }
 
-    fn starting() -> LndError {
-        LndError::NotActive { endpoint: "a:1".into(), state: "WAITING_TO_START" }
-    }
-
     #[test]
     fn the_reconnect_delay_is_at_most_250_ms_and_at_most_one_second_in_a_long_outage() {
         for chance in [0.0, 0.5, 1.0] {
-            let pauses = pauses(Duration::from_secs(4 * 3_600), chance, &starting());
+            let pauses = pauses(Duration::from_secs(4 * 3_600), chance, false);
             for (gone, pause) in &pauses {
                 let longest = if *gone < Duration::from_secs(300) { 250 } else { 1_000 };
                 assert!(*pause <= Duration::from_millis(longest), "{pause:?} after {gone:?}");
@@ -87,22 +58,17 @@ mod tests {
 
     #[test]
     fn retries_after_a_refusal_back_off_to_several_seconds() {
-        let refused = LndError::from(Refusal::InterceptorNotRequired);
-        let pauses = pauses(Duration::from_secs(3_600), 0.5, &refused);
+        let pauses = pauses(Duration::from_secs(3_600), 0.5, true);
         assert!((360..=740).contains(&pauses.len()), "{}", pauses.len());
         let timing = LinkTiming::default();
-        let mut backoff = Backoff::new(&timing);
+        let mut backoff = reconnect_backoff(&timing);
         for _ in 0..20 {
-            backoff.failed(&refused);
+            backoff.failed(true);
         }
-        assert_eq!(backoff.failed(&refused), timing.backoff_max);
-        assert_eq!(backoff.failed(&starting()), timing.backoff_soon, "the operator has restarted LND");
+        assert_eq!(backoff.failed(true), timing.backoff_max);
+        assert_eq!(backoff.failed(false), timing.backoff_soon, "the operator has restarted LND");
         backoff.reset();
-        assert_eq!(
-            backoff.failed(&refused),
-            timing.backoff_min,
-            "a new outage starts with the minimum delay"
-        );
+        assert_eq!(backoff.failed(true), timing.backoff_min, "a new outage starts with the minimum delay");
     }
 
     #[test]

@@ -3,7 +3,6 @@
 
 use super::addresses::memo;
 use crate::config::payees::{PATH, Payee, Payees};
-use crate::rate::RateLimiter;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -16,6 +15,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use mux_raft::clock::Clock;
 use mux_raft::types::{ApplicationId, Msat, Preimage};
+use muxd_common::rate::{Rate, RateLimiter};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,13 +23,14 @@ use std::sync::Arc;
 use subtle::ConstantTimeEq as _;
 
 /// Maximum number of invoices per second. This is a tenth of what one CPU core can sign.
-const INVOICES_PER_SECOND: u32 = 200;
+const INVOICES: Rate = Rate::per_second(200, 400);
 
 /// Maximum number of invoices with a comment or a tag per second. Each of them adds an entry to the Raft log.
+const STORED: Rate = Rate::per_second(STORED_PER_SECOND, 20);
 const STORED_PER_SECOND: u32 = 10;
 
 /// Maximum number of status queries per second. Each of them may read the archive.
-const QUERIES_PER_SECOND: u32 = 1_000;
+const QUERIES: Rate = Rate::per_second(1_000, 2_000);
 
 /// Maximum length of a query string, in bytes. This is enough for an amount and a percent-encoded comment in a
 /// non-Latin script.
@@ -106,9 +107,7 @@ struct EndpointState {
 
 /// Returns the HTTP routes for these payees.
 pub fn router(payees: Payees, issuer: Arc<dyn Issuer>, clock: Arc<dyn Clock>) -> Router {
-    let rate = |per_second| Mutex::new(RateLimiter::new(per_second));
-    let (invoices, stored, queries) =
-        (rate(INVOICES_PER_SECOND), rate(STORED_PER_SECOND), rate(QUERIES_PER_SECOND));
+    let (invoices, stored, queries) = Default::default();
     Router::new()
         .route(&format!("{PATH}/{{name}}"), get(describe))
         .route(&format!("{PATH}/{{name}}/invoice"), get(invoice))
@@ -164,7 +163,9 @@ async fn invoice(
     };
     let memo = memo(&payee.address, comment);
     let now = shared.clock.monotonic();
-    if !shared.invoices.lock().take(now) || (!memo.is_empty() && !shared.stored.lock().take(now)) {
+    if !shared.invoices.lock().take(INVOICES, now)
+        || (!memo.is_empty() && !shared.stored.lock().take(STORED, now))
+    {
         return rate_limited();
     }
     let (description_hash, address) = (payee.description_hash(), payee.address.clone());
@@ -198,7 +199,7 @@ async fn verify(
     if !expected.is_some_and(|expected| expected.as_bytes().ct_eq(token.as_bytes()).into()) {
         return refused("unknown", StatusCode::NOT_FOUND, "Not found");
     }
-    if !shared.queries.lock().take(shared.clock.monotonic()) {
+    if !shared.queries.lock().take(QUERIES, shared.clock.monotonic()) {
         return rate_limited();
     }
     let Ok(preimage) = shared.issuer.settled_preimage(&payment_request).await else { return unavailable() };

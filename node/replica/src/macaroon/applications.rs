@@ -4,12 +4,12 @@ use super::Refusal;
 use super::admission::refuse;
 use super::methods::ErrorStyle;
 use crate::audit::{ApplicationName, CallRecord, RefusalLog};
-use crate::rate::RateLimiter;
 use crate::rpc::{self, ApplicationAccess};
 use http::Request;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::applications::Privilege;
 use mux_raft::types::ApplicationId;
+use muxd_common::rate::{Rate, RateLimiter};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,11 +82,11 @@ impl ApplicationGate {
 
     fn take(&self, id: ApplicationId, limit: u32) -> bool {
         let mut limiters = self.limiters.lock();
-        let entry = limiters.entry(id).or_insert_with(|| (limit, RateLimiter::new(limit)));
+        let entry = limiters.entry(id).or_default();
         if entry.0 != limit {
-            *entry = (limit, RateLimiter::new(limit));
+            *entry = (limit, RateLimiter::default());
         }
-        entry.1.take(self.started.elapsed())
+        entry.1.take(Rate::per_second(limit, 2 * u64::from(limit)), self.started.elapsed())
     }
 }
 

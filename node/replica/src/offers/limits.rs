@@ -1,37 +1,18 @@
 //! Bounds the CPU time and the read barriers that strangers can cause with invoice requests.
 
-use crate::rate::RateLimiter;
 use mux_raft::consensus::Consensus;
-use std::sync::Arc;
+use muxd_common::rate::Rate;
 use std::time::Duration;
-use tokio::sync::{Mutex, OwnedMutexGuard};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
 
 /// Junk takes one job, and a request with its reply takes three.
 pub(super) const JOBS_PER_SECOND: u32 = 300;
 
+/// The jobs beyond this rate wait in the proxies' bounded queues.
+pub(super) const JOBS: Rate = Rate::per_second(JOBS_PER_SECOND, 2 * JOBS_PER_SECOND as u64);
+
 const BARRIER_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Lets jobs run one at a time, in order and at a limited rate. The excess waits in the proxies' bounded queues.
-pub(super) struct Pacer {
-    started: Instant,
-    rate: Arc<Mutex<RateLimiter>>,
-}
-
-impl Pacer {
-    pub(super) fn new() -> Self {
-        Self { started: Instant::now(), rate: Arc::new(Mutex::new(RateLimiter::new(JOBS_PER_SECOND))) }
-    }
-
-    /// Waits for a job's turn, which lasts until the result is dropped.
-    pub(super) async fn turn(&self) -> OwnedMutexGuard<RateLimiter> {
-        let mut rate = Arc::clone(&self.rate).lock_owned().await;
-        while !rate.take(self.started.elapsed()) {
-            sleep(Duration::from_secs(1) / JOBS_PER_SECOND).await;
-        }
-        rate
-    }
-}
 
 /// A read barrier that concurrent requests share.
 #[derive(Default)]

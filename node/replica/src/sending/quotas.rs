@@ -3,87 +3,42 @@
 
 use mux_raft::machine::sending::HashPrefix;
 use mux_raft::types::{ApplicationId, Scope};
+use muxd_common::rate::{Pacer, Rate, RateLimiter};
 use muxd_common::task;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-/// The recorded payments that the cluster refuses. Further ones fail without a record.
-const REFUSALS: Rate = Rate { per_second: 1, burst: 100 };
+/// The recorded payments that the cluster refuses, at one per second. Further ones fail without a record.
+const REFUSALS_BURST: u32 = 100;
 
 /// The payments that get an attempt and have not succeeded. The burst exceeds a budget's share of payments in flight.
-const UNPAID: Rate = Rate { per_second: 50, burst: 2_000 };
+const UNPAID_PER_SECOND: u32 = 50;
+const UNPAID_BURST: u64 = 2_000;
 
 /// The sends that ask the paying nodes, and separately the other lookups and route searches there. Further ones wait.
-const LOOKUPS: Rate = Rate { per_second: 250, burst: 2_000 };
+const LOOKUPS: Rate = Rate::per_second(250, 2_000);
 
 /// The invoices that are fetched for offers. Further fetches wait.
-const FETCHES: Rate = Rate { per_second: 20, burst: 200 };
+const FETCHES: Rate = Rate::per_second(20, 200);
 
 /// The most concurrent route searches for `EstimateRouteFee`.
 const SEARCHES_MAX: usize = 4;
 
 /// The Raft entries that note declined sends.
-const NOTES: Rate = Rate { per_second: 1, burst: 1 };
+const NOTES: Rate = Rate::per_second(1, 1);
 
-const WARNINGS: Rate = Rate { per_second: 1, burst: 10 };
-
-#[derive(Clone, Copy)]
-struct Rate {
-    per_second: u32,
-    burst: u32,
-}
-
-impl Rate {
-    fn interval(self) -> Duration {
-        Duration::from_secs(1) / self.per_second.max(1)
-    }
-}
-
-/// A token bucket, kept as the time at which it is full again.
-#[derive(Default)]
-struct Bucket(Option<Instant>);
-
-impl Bucket {
-    /// Returns the time until the bucket has a token.
-    fn wait(&self, rate: Rate) -> Duration {
-        let missing = self.0.map_or(Duration::ZERO, |full_at| full_at.duration_since(Instant::now()));
-        missing.saturating_sub(rate.interval() * rate.burst.saturating_sub(1))
-    }
-
-    fn take(&mut self, rate: Rate) -> bool {
-        let has_token = self.wait(rate).is_zero();
-        if has_token {
-            self.0 = self.0.max(Some(Instant::now())).map(|from| from + rate.interval());
-        }
-        has_token
-    }
-}
-
-/// A bucket whose callers wait in the order of their arrival.
-#[derive(Default)]
-struct Pacer(tokio::sync::Mutex<Bucket>);
-
-impl Pacer {
-    /// Returns a guard that keeps the later callers waiting.
-    async fn pace(&self, rate: Rate) -> impl Send {
-        let mut bucket = self.0.lock().await;
-        while !bucket.take(rate) {
-            sleep(bucket.wait(rate)).await;
-        }
-        bucket
-    }
-}
+const WARNINGS: Rate = Rate::per_second(1, 10);
 
 /// What one application or budget has used on this replica.
 pub struct Quota {
-    refusals: Mutex<Bucket>,
-    unpaid: Mutex<Bucket>,
-    warnings: Mutex<Bucket>,
+    started: Instant,
+    refusals: Mutex<RateLimiter>,
+    unpaid: Mutex<RateLimiter>,
+    warnings: Mutex<RateLimiter>,
     sends: Pacer,
     lookups: Pacer,
     fetches: Pacer,
@@ -98,13 +53,14 @@ pub struct Quota {
 impl Quota {
     fn new() -> Self {
         Self {
+            started: Instant::now(),
             refusals: Mutex::default(),
             unpaid: Mutex::default(),
             warnings: Mutex::default(),
-            sends: Pacer::default(),
-            lookups: Pacer::default(),
-            fetches: Pacer::default(),
-            notes: Pacer::default(),
+            sends: Pacer::new(LOOKUPS),
+            lookups: Pacer::new(LOOKUPS),
+            fetches: Pacer::new(FETCHES),
+            notes: Pacer::new(NOTES),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
             declined: Mutex::default(),
             streams: TaskTracker::new(),
@@ -112,58 +68,56 @@ impl Quota {
     }
 
     /// Returns the bucket for a payment, and its rate within the application's limit of calls per second.
-    fn records(&self, is_refused: bool, calls_max: Option<u32>) -> (&Mutex<Bucket>, Rate) {
+    fn records(&self, is_refused: bool, calls_max: Option<u32>) -> (&Mutex<RateLimiter>, Rate) {
         let calls_max = calls_max.unwrap_or(u32::MAX);
         if is_refused {
-            (&self.refusals, Rate { burst: REFUSALS.burst.min(calls_max.saturating_mul(2)), ..REFUSALS })
+            (&self.refusals, Rate::per_second(1, REFUSALS_BURST.min(calls_max.saturating_mul(2)).into()))
         } else {
-            (&self.unpaid, Rate { per_second: UNPAID.per_second.min(calls_max), ..UNPAID })
+            (&self.unpaid, Rate::per_second(UNPAID_PER_SECOND.min(calls_max), UNPAID_BURST))
         }
     }
 
     /// Returns whether [`Self::take_record`] would succeed.
     pub(super) fn has_record(&self, is_refused: bool, calls_max: Option<u32>) -> bool {
         let (bucket, rate) = self.records(is_refused, calls_max);
-        bucket.lock().wait(rate).is_zero()
+        bucket.lock().wait(rate, 1, self.started.elapsed()).is_zero()
     }
 
     /// Counts a payment, and returns whether it may be recorded.
     pub(super) fn take_record(&self, is_refused: bool, calls_max: Option<u32>) -> bool {
         let (bucket, rate) = self.records(is_refused, calls_max);
-        bucket.lock().take(rate)
+        bucket.lock().take(rate, self.started.elapsed())
     }
 
     /// Stops counting a payment, because it has succeeded and the budget bounds those.
-    pub(super) fn note_success(&self, calls_max: Option<u32>) {
-        let (bucket, rate) = self.records(false, calls_max);
-        let full_at = &mut bucket.lock().0;
-        *full_at = full_at.and_then(|at| at.checked_sub(rate.interval()));
+    pub(super) fn note_success(&self) {
+        self.unpaid.lock().refund();
     }
 
     /// Returns whether to log another warning about this caller.
     pub fn may_warn(&self) -> bool {
-        self.warnings.lock().take(WARNINGS)
+        self.warnings.lock().take(WARNINGS, self.started.elapsed())
     }
 
     /// Waits until a send may ask the paying nodes. Sends have their own queue, because those that give up here make a
     /// lookup.
     pub(super) async fn pace_send(&self) {
-        self.sends.pace(LOOKUPS).await;
+        self.sends.turn().await;
     }
 
     /// Waits until declined sends may be noted. The next note waits until the result is dropped.
     pub(super) async fn pace_note(&self) -> impl Send {
-        self.notes.pace(NOTES).await
+        self.notes.turn().await
     }
 
     /// Waits until the caller may ask the paying nodes about a hash.
     pub async fn pace_lookup(&self) {
-        self.lookups.pace(LOOKUPS).await;
+        self.lookups.turn().await;
     }
 
     /// Waits until the caller may fetch an invoice.
     pub async fn pace_fetch(&self) {
-        self.fetches.pace(FETCHES).await;
+        self.fetches.turn().await;
     }
 
     /// Runs a route search in the caller's turn. It counts until it ends, because LND does not stop a cancelled one.
@@ -195,6 +149,8 @@ impl Quotas {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
+    use tokio::time::sleep;
 
     fn taken(quota: &Quota, is_refused: bool, calls_max: Option<u32>) -> usize {
         (0..10_000).filter(|_| quota.take_record(is_refused, calls_max)).count()
@@ -206,7 +162,7 @@ mod tests {
         assert_eq!(taken(&quota, true, None), 100);
         for _ in 0..10_000 {
             assert!(quota.take_record(false, None), "refusals must not stop a valid payment");
-            quota.note_success(None);
+            quota.note_success();
         }
         assert_eq!(taken(&quota, false, None), 2_000);
         sleep(Duration::from_secs(3)).await;

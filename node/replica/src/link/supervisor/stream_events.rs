@@ -121,7 +121,7 @@ impl Supervisor {
         if held_for.is_some() && !std::mem::replace(&mut self.reopened, true) {
             return now;
         }
-        now + jitter(self.backoff.failed(error))
+        now + jitter(self.backoff.failed(matches!(error, LndError::Refused(_))))
     }
 
     pub(super) fn close_stream(&mut self) {
