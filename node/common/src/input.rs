@@ -1,11 +1,9 @@
 //! Parsers for values that users type, paste or mount.
 //!
 //! Each kind of value has one pure parser, which is shared by command lines, `muxd.toml`, the environment, the API and
-//! files. A parser accepts unambiguous input and never guesses. Its error suggests a replacement that it would accept.
+//! files. A parser accepts unambiguous input and never guesses. Its error shows a form that it accepts.
 //!
-//! * `normalize` replaces look-alike characters. `number` handles decimal marks and thousands separators.
-//! * [`amount`], [`duration`], [`count`], [`switch`], [`address`] and [`identifier`] accept units, schemes, ports and
-//!   other text that is often copied with a value.
+//! * [`amount`], [`duration`], [`count`], [`switch`], [`address`] and [`identifier`] parse single values.
 //! * [`payment_request`] parses BOLT 11, and recognizes formats that are mistaken for it.
 //! * [`description`] validates the text of a new invoice, offer or Lightning address.
 //! * [`encoded`] decodes bytes that were saved as hexadecimal or Base64 text. For text files, see
@@ -25,11 +23,19 @@ pub mod foreign_invoice;
 pub mod identifier;
 pub mod mask;
 pub mod mounted;
-mod normalize;
-mod number;
 pub mod payment_request;
 pub mod shown;
 pub mod switch;
+
+/// Removes the invisible characters and the surrounding whitespace that are often copied with a value.
+fn plain(text: &str) -> String {
+    text.replace(shown::is_invisible, "").trim().to_owned()
+}
+
+/// Returns whether a number has three digits after a point, like `1.500`, which means 1500 in many locales.
+fn may_group_thousands(number: &str) -> bool {
+    number.split_once('.').is_some_and(|(_, fraction)| fraction.len() == 3)
+}
 
 /// Returns a property test configuration with a fixed seed, so that every run uses the same cases.
 #[cfg(test)]

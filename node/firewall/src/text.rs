@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn limits_and_modes_are_parsed_from_common_spellings_and_zero_is_refused() {
         assert_eq!(parse_max_count(" Unlimited").unwrap(), Maximum(None));
-        assert_eq!(parse_max_count("3 600").unwrap(), Maximum(NonZeroU64::new(3_600)));
+        assert_eq!(parse_max_count("3600").unwrap(), Maximum(NonZeroU64::new(3_600)));
         assert_eq!(parse_max_amount("5 sat").unwrap(), Maximum(NonZeroU64::new(5_000)));
         for zero in [parse_max_count("0"), parse_max_amount("0"), parse_max_amount("0sat")] {
             assert!(zero.unwrap_err().to_string().contains("\"unlimited\""));

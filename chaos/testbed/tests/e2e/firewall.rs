@@ -88,7 +88,7 @@ async fn limits_are_observed_then_enforced_and_hold_without_the_cluster() {
     );
 
     world.step("the limit is enforced, and an own limit inherits the default's other values");
-    world.cli(2, &["firewall", "set", "--from", FROM, "--max-hourly-rate", "3 600"]).await;
+    world.cli(2, &["firewall", "set", "--from", FROM, "--max-hourly-rate", "3600"]).await;
     let rules = world.json(2, &["firewall", "settings", "--enforce"]).await;
     assert_eq!([&rules["limits"][1]["max_pending"], &rules["limits"][1]["max_hourly_rate"]], [1, 3_600]);
     wait_metric(&world, "mux_firewall_enforcing 1").await;

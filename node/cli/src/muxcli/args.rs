@@ -29,8 +29,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use mux_raft::types::{Msat, PaymentHash};
 use muxd_common::input::amount::parse_amount;
-use muxd_common::input::count::{blocks, channel, count};
-use muxd_common::input::duration::{self, Unit, parse_duration};
+use muxd_common::input::count::{channel, count};
+use muxd_common::input::duration;
 use muxd_common::input::switch::switch;
 use muxd_replica::config::first_id;
 use std::path::PathBuf;
@@ -458,7 +458,7 @@ pub struct SettingsArgs {
     #[arg(long, value_name = "BOOL", value_parser = switch)]
     pub auto_settle: Option<bool>,
     /// Safety margin in blocks. An undecided payment is failed back this many blocks before LND's own deadline.
-    #[arg(long, value_name = "BLOCKS", value_parser = blocks::<u32>)]
+    #[arg(long, value_name = "BLOCKS", value_parser = count::<u32>)]
     pub margin_blocks: Option<u32>,
     /// Time that an incomplete multi-part payment waits for its remaining parts, in milliseconds or with a unit such as
     /// 60s.
@@ -512,7 +512,7 @@ fn parse_keep(text: &str) -> anyhow::Result<InvoiceRetention> {
     if text.trim().eq_ignore_ascii_case("forever") {
         return Ok(InvoiceRetention { ms: 0 });
     }
-    match parse_duration(text, Unit::Day).map_err(anyhow::Error::msg)?.checked_mul(DAY_MS) {
+    match duration::days(text).map_err(anyhow::Error::msg)?.checked_mul(DAY_MS) {
         Some(ms) if ms > 0 => Ok(InvoiceRetention { ms }),
         _ => Err(anyhow!("invalid retention period: write a number of days (at least 1) or \"forever\"")),
     }

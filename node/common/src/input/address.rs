@@ -1,6 +1,6 @@
 //! Parses network addresses: `host:port`, and the variants that users often paste.
 
-use super::normalize::plain;
+use super::plain;
 use serde::de::{Deserializer, Error, Visitor};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

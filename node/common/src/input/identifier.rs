@@ -1,7 +1,7 @@
 //! Parses hashes and public keys in the formats that other tools print.
 
 use super::encoded::decode;
-use super::normalize::plain;
+use super::plain;
 use mux_machine::types::ParseHexError;
 use serde::de::{Deserialize as _, Deserializer, Error as _};
 use std::str::FromStr;

@@ -1,6 +1,6 @@
 //! Parses boolean values.
 
-use super::normalize::plain;
+use super::plain;
 
 /// Parses `true`, `yes`, `on` or `1`, and `false`, `no`, `off` or `0`, ignoring case.
 pub fn switch(text: &str) -> Result<bool, String> {

@@ -306,7 +306,7 @@ mod tests {
         let block = "[[firewall_limits]]\nfrom = \"default\"\n";
         for (text, expected) in [
             (format!("{block}max_pending = 0"), "0 is ambiguous"),
-            (format!("{block}max_htlc_amount = 5000"), "5000sat"),
+            (format!("{block}max_htlc_amount = 5000"), "has no unit"),
             (format!("{block}max_pendng = 1"), "did you mean"),
             (format!("{block}{block}"), "merge the two blocks"),
             ("[[firewall_limits]]\nmode = \"block\"".into(), "needs from, to or both"),

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use mux_raft::types::NodePubkey;
-use muxd_common::input::count::{blocks, count, millisat};
+use muxd_common::input::count::{count, millisat};
 use muxd_common::input::identifier::parse_identifier;
 use muxd_common::input::switch::switch;
 use std::path::PathBuf;
@@ -67,7 +67,7 @@ pub struct JoinFrontNodeArgs {
     #[arg(long, value_name = "PPM", value_parser = count::<u32>)]
     pub fee_ppm: Option<u32>,
     /// CLTV expiry delta of that hop. Default: unchanged, or 80.
-    #[arg(long, value_name = "BLOCKS", value_parser = blocks::<u16>)]
+    #[arg(long, value_name = "BLOCKS", value_parser = count::<u16>)]
     pub cltv_delta: Option<u16>,
 }
 
@@ -99,7 +99,7 @@ pub struct AddFrontNodeArgs {
     #[arg(long, default_value_t = 0, value_name = "PPM", value_parser = count::<u32>)]
     pub fee_ppm: u32,
     /// CLTV expiry delta of the hop to the virtual node.
-    #[arg(long, default_value_t = 80, value_name = "BLOCKS", value_parser = blocks::<u16>)]
+    #[arg(long, default_value_t = 80, value_name = "BLOCKS", value_parser = count::<u16>)]
     pub cltv_delta: u16,
     /// Add the node without testing the connection to it.
     #[arg(long)]

@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use clap::{Args, Subcommand, ValueEnum};
 use mux_raft::types::{Msat, ParseHexError, PaymentHash, Preimage, SetId};
 use muxd_common::input::amount::parse_amount;
-use muxd_common::input::count::{blocks, count};
+use muxd_common::input::count::count;
 use muxd_common::input::duration;
 use muxd_common::input::identifier::parse_identifier;
 use muxd_common::input::payment_request::parse_foreign_invoice;
@@ -89,7 +89,7 @@ pub struct InvoiceTermsArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::seconds)]
     pub expiry: Option<u64>,
     /// Minimum CLTV expiry delta of the final hop.
-    #[arg(long, value_name = "BLOCKS", value_parser = blocks::<u32>)]
+    #[arg(long, value_name = "BLOCKS", value_parser = count::<u32>)]
     pub min_final_cltv: Option<u32>,
     /// On-chain address for payers who cannot pay over Lightning. The cluster does not monitor this address.
     #[arg(long, value_name = "ADDRESS")]

@@ -97,5 +97,8 @@ fn durations_with_units_and_localhost_listeners_are_accepted() {
     assert_eq!(config.metrics.listen.to_string(), "127.0.0.1:5");
     let wrong = problems(&text, &["invoices.expiry_secs=1,5h", "metrics.listen=:9101"]);
     let said = wrong.iter().map(ToString::to_string).collect::<String>();
-    assert!(wrong.len() == 2 && said.contains("write 1.5h") && said.contains("127.0.0.1:9101"), "{said}");
+    assert!(
+        wrong.len() == 2 && said.contains("write a duration") && said.contains("127.0.0.1:9101"),
+        "{said}"
+    );
 }
