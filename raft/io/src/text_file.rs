@@ -1,4 +1,4 @@
-//! Decodes text files as editors and shells write them: UTF-8 or UTF-16, with or without a byte-order mark.
+//! Decodes text files as editors and shells write them: UTF-8, or UTF-16 with a byte-order mark.
 //!
 //! Notepad writes a byte-order mark, and `>` in Windows PowerShell writes UTF-16. Both look like ordinary text to the
 //! user.
@@ -8,11 +8,9 @@ use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
-const UTF_8_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
-
 /// The error for a file that is neither UTF-8 nor UTF-16 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line} is neither UTF-8 nor UTF-16 text")]
+#[error("line {line} is neither UTF-8 nor UTF-16 with a byte-order mark")]
 pub struct TextEncodingError {
     /// The number of the first invalid line, starting at 1.
     pub line: usize,
@@ -23,14 +21,12 @@ pub struct TextEncodingError {
 /// # Errors
 /// [`TextEncodingError`] if the file has another encoding or is binary.
 pub fn text(file: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
-    match file {
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        // ASCII text in UTF-16 has a zero in every other byte, whereas UTF-8 text has no zero bytes.
-        [first, 0, ..] if *first != 0 => utf_16(file, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => utf_16(file, u16::from_be_bytes),
-        _ => utf_8(file.strip_prefix(UTF_8_MARK).unwrap_or(file)),
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(file);
+    if is_malformed || text.contains('\0') {
+        let before = text.split(['\0', char::REPLACEMENT_CHARACTER]).next().unwrap_or_default();
+        return Err(TextEncodingError { line: before.split('\n').count() });
     }
+    Ok(text)
 }
 
 /// Reads a certificate or key file and normalizes it for PEM parsers. Binary data is returned unchanged, for the parser
@@ -84,38 +80,9 @@ fn in_lines(text: &str) -> Option<String> {
     (!blocks.is_empty()).then_some(blocks)
 }
 
-fn utf_8(file: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
-    let sound = |error: std::str::Utf8Error| file.get(..error.valid_up_to()).unwrap_or_default();
-    std::str::from_utf8(file)
-        .map(Cow::Borrowed)
-        .map_err(|error| TextEncodingError { line: lines(sound(error)) })
-}
-
-fn lines(text: &[u8]) -> usize {
-    text.split(|byte| *byte == b'\n').count()
-}
-
-fn utf_16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextEncodingError> {
-    let (pairs, odd) = file.as_chunks::<2>();
-    let mut text = String::with_capacity(file.len());
-    for c in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        match c {
-            Ok(c) if c != '\0' => text.push(c),
-            _ => return Err(TextEncodingError { line: lines(text.as_bytes()) }),
-        }
-    }
-    if odd.is_empty() {
-        Ok(Cow::Owned(text))
-    } else {
-        Err(TextEncodingError { line: lines(text.as_bytes()) })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     #[test]
     fn an_encoding_error_is_reported_with_its_line_number() {
@@ -125,11 +92,7 @@ mod tests {
             Err(TextEncodingError { line: 2 }),
             "the last UTF-16 unit is truncated"
         );
-        assert_eq!(
-            text(b"\x02\x01\x00"),
-            Ok("\u{2}\u{1}\0".into()),
-            "control characters are left to the caller"
-        );
+        assert_eq!(text(b"a\0b\0"), Err(TextEncodingError { line: 1 }), "UTF-16 without a byte-order mark");
         assert_eq!(*pem(b"\xff\x00\xff"), *b"\xff\x00\xff");
     }
 
@@ -157,22 +120,10 @@ mod tests {
         }
     }
 
-    /// Encodes the text as UTF-8 and as UTF-16 in both byte orders.
-    fn forms(text: &str) -> [Vec<u8>; 3] {
-        let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        [text.as_bytes().to_vec(), little, big]
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
-        #[test]
-        fn text_is_decoded_identically_in_every_encoding_with_or_without_a_bom(said in "[a-zA-Z0-9=\" \r\n-]{2,40}[äß茶👍]{0,3}") {
-            let marked = format!("\u{feff}{said}");
-            for file in forms(&marked).into_iter().chain(forms(&said)) {
-                prop_assert_eq!(text(&file).unwrap(), said.as_str());
-            }
+    #[test]
+    fn a_byte_order_mark_selects_the_encoding_and_is_removed() {
+        for file in [&b"\xc3\xa4"[..], b"\xef\xbb\xbf\xc3\xa4", b"\xff\xfe\xe4\0", b"\xfe\xff\0\xe4"] {
+            assert_eq!(text(file), Ok("ä".into()));
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Parses the example configuration file, which lists every key.
 
-use super::Toml;
-use figment::providers::Format as _;
+use figment::providers::{Format as _, Toml};
 use figment::value::Dict;
 use figment::{Figment, Profile, Provider as _};
 

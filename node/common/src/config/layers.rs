@@ -1,8 +1,7 @@
 //! Merges the configuration file, the environment and `--set` flags, and tracks the source of each value.
 
 use super::problem::{ConfigError, Problem};
-use super::toml_format::Toml;
-use figment::providers::{Env, Format as _, Serialized};
+use figment::providers::{Env, Format as _, Serialized, Toml};
 use figment::value::Dict;
 use figment::{Figment, Profile, Provider as _};
 use mux_raft_io::text_file;

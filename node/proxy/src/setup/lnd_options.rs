@@ -55,7 +55,7 @@ impl Options {
     /// Adds the options of a file that no flag has set.
     pub(super) fn add_file(&mut self, path: &Path) -> anyhow::Result<()> {
         let file = read_or_empty(path)?;
-        let text = String::from_utf8_lossy(&file);
+        let (text, _) = encoding_rs::UTF_8.decode_with_bom_removal(&file);
         let entries = entries(&text);
         let has_prefix = |prefix: &str| entries.iter().any(|(key, _)| key.starts_with(prefix));
         let mode = entries.iter().rfind(|(key, _)| *key == "lnd-mode").map(|(_, mode)| unquote(mode));
@@ -125,7 +125,7 @@ impl Options {
 /// Returns the keys and values of an INI file. A comment's key starts with ';' or '#', so it matches no option.
 fn entries(text: &str) -> Vec<(&str, &str)> {
     let (mut entries, mut has_our_fields) = (Vec::new(), true);
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             // Other sections have fields of the same names.
             let section = line.trim_matches(['[', ']']).trim().to_lowercase();

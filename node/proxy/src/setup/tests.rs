@@ -245,15 +245,14 @@ fn a_port_with_a_listener_is_not_free() {
 }
 
 #[test]
-fn setting_a_key_in_an_inline_table_fails_and_leaves_the_file_unchanged() {
-    let (dir, text) = (tempfile::tempdir().unwrap(), "sending = { day_max_sat = 1 }");
+fn setting_a_key_keeps_the_comments_and_the_layout() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = "sending = { day_max_sat = 1 }\n\n[lnd]\n# Above.\naddress = \"a:1\" # After.\n";
     put(dir.path().join(CONFIG), text);
     let mut document = Document::read(dir.path().join(CONFIG)).unwrap();
-    assert!(
-        format!("{:#}", document.set("sending", "day_max_sat", 2_i64).unwrap_err())
-            .contains("day_max_sat = 2")
-    );
-    assert_eq!(document.text(), text);
+    document.set("sending", "day_max_sat", 2_i64).unwrap();
+    document.set("lnd", "address", "a:2").unwrap();
+    assert_eq!(document.text(), text.replace('1', "2"));
 }
 
 #[test]

@@ -6,14 +6,16 @@ use super::join::check_reachable;
 use super::pki::{API_CA_KEY, CertificateAuthority, covers, self_signed_api_certificate};
 use super::ports::{FixedPorts, Machine, UsedPorts};
 use super::replacement::AddressHolders;
-use super::{InitError, ReplicaFiles, ReplicaPlan, file_error, render};
+use super::{InitError, ReplicaFiles, ReplicaPlan, file_error};
 use crate::config::Config;
 use crate::credentials::KEY_FILE;
 use crate::founding_order::{FILE as ORDER_FILE, expired_order};
 use mux_raft::text_file;
+use muxd_common::config::set_key;
 use muxd_front_node::join::JoinFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use toml_edit::{DocumentMut, Item, Value};
 
 /// The parameters of `muxd add-replica`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,11 +108,12 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let macaroon = dir.join("admin.macaroon");
     let macaroon = std::fs::read(&macaroon).map_err(file_error(&macaroon))?;
 
+    let text = config(&template, &table, replica, &AddressHolders::of(dir, replica.id))
+        .map_err(|error| InitError::Plan(format!("{}: {error}", like.display())))?;
     new_dir(&own).map_err(|error| match error {
         InitError::NotEmpty(dir) => InitError::Taken(dir),
         error => error,
     })?;
-    let text = config(&template, &table, replica, &AddressHolders::of(dir, replica.id));
     let config = write_new(&own, "muxd.toml", text.as_bytes(), FileVisibility::Public)?;
     write_new(&own, ORDER_FILE, expired_order().as_bytes(), FileVisibility::Public)?;
     if let Some(seed) = seed {
@@ -213,34 +216,27 @@ fn setting<'t>(config: &'t toml::Table, section: &str, key: &str) -> Option<&'t 
 
 /// Returns the values in which the replica's configuration differs from the template, by section and key.
 fn own_values(
-    template: &str,
     table: &toml::Table,
     replica: &ReplicaPlan,
     holders: &AddressHolders,
-) -> BTreeMap<(&'static str, &'static str), String> {
-    let quoted = |text: String| render::quoted(&text);
-    let file = |name: &str| render::quoted(name);
-    let mut values: BTreeMap<(&str, &str), String> = BTreeMap::from([
-        (("cluster", "replica_id"), replica.id.to_string()),
-        (("cluster", "join"), "true".into()),
-        (("cluster", "seed_file"), file("seed")),
-        (("raft", "listen"), quoted(replica.raft_listen.to_string())),
-        (("raft", "tls_ca"), file("ca.pem")),
-        (("raft", "tls_cert"), file("raft.pem")),
-        (("raft", "tls_key"), file("raft.key")),
-        (("raft", "data_dir"), file("data")),
-        (("api", "listen"), quoted(replica.api_listen.to_string())),
-        (("api", "tls_cert"), file("api.pem")),
-        (("api", "tls_key"), file("api.key")),
-        (("metrics", "listen"), quoted(replica.metrics_listen.to_string())),
+) -> BTreeMap<(&'static str, &'static str), Value> {
+    let mut values = BTreeMap::from([
+        (("cluster", "replica_id"), Value::from(replica.id.cast_signed())),
+        (("cluster", "seed_file"), "seed".into()),
+        (("raft", "listen"), replica.raft_listen.to_string().into()),
+        (("raft", "tls_ca"), "ca.pem".into()),
+        (("raft", "tls_cert"), "raft.pem".into()),
+        (("raft", "tls_key"), "raft.key".into()),
+        (("raft", "data_dir"), "data".into()),
+        (("api", "listen"), replica.api_listen.to_string().into()),
+        (("api", "tls_cert"), "api.pem".into()),
+        (("api", "tls_key"), "api.key".into()),
+        (("metrics", "listen"), replica.metrics_listen.to_string().into()),
     ]);
     let cluster = |key: &str| table.get("cluster")?.get(key);
     let members = cluster("initial_members").and_then(toml::Value::as_table);
     let is_own = |address: &toml::Value| address.as_str() == Some(&replica.raft_address);
-    let has_lines = template.lines().any(|line| line.starts_with("[cluster.initial_members]"));
-    if has_lines && members.is_some_and(|members| members.values().any(is_own)) {
-        values.insert(("cluster", "join"), "false".into());
-    }
+    values.insert(("cluster", "join"), (!members.is_some_and(|members| members.values().any(is_own))).into());
     let like = cluster("replica_id").map(ToString::to_string).unwrap_or_default();
     if holders.at(&replica.raft_address).is_some_and(|former| former.to_string() == like) {
         values
@@ -258,62 +254,37 @@ fn own_values(
 }
 
 /// Returns the template configuration with the replica-specific values replaced.
-fn config(template: &str, table: &toml::Table, replica: &ReplicaPlan, holders: &AddressHolders) -> String {
-    let mut values = own_values(template, table, replica, holders);
-    let quoted = |text: String| render::quoted(&text);
-    let listed = |key: &str| table.get("cluster")?.get("initial_members")?.get(key)?.as_str();
-    let mut zone =
-        (!replica.zone.is_empty()).then(|| format!("{} = {}\n", replica.id, quoted(replica.zone.clone())));
-    if template.lines().any(|line| line.starts_with("initial_zone")) {
-        values.insert(("cluster", "initial_zone"), quoted(replica.zone.clone()));
-        zone = None;
+fn config(
+    template: &str,
+    table: &toml::Table,
+    replica: &ReplicaPlan,
+    holders: &AddressHolders,
+) -> anyhow::Result<String> {
+    let mut document: DocumentMut = template.parse()?;
+    for ((section, key), value) in own_values(table, replica, holders) {
+        set_key(&mut document, section, key, value)?;
     }
-    let mut text = String::new();
-    let mut section = "";
-    for line in template.lines() {
-        if line.starts_with('[') {
-            // Append the keys that the template omits to the end of their section.
-            push_rest(&mut text, &mut values, section);
-            section = line.trim_start_matches('[').split(']').next().unwrap_or_default();
-        }
-        let key = line.split_once('=').map(|(key, _)| key.trim()).unwrap_or_default();
-        // List the successor of each replaced member, so that the new replica finds the cluster when all are replaced.
-        if section == "cluster.initial_members"
-            && key.parse::<u64>().is_ok()
-            && let Some(address) = listed(key)
-        {
-            let holder = if address == replica.raft_address { Some(replica.id) } else { holders.at(address) };
-            let key = holder.map_or_else(|| key.to_owned(), |id| id.to_string());
-            text.push_str(&format!("{key} = {}\n", render::quoted(address)));
-            continue;
-        }
-        match values.remove(&(section, key)) {
-            Some(value) => text.push_str(&format!("{key} = {value}\n")),
-            None => text.push_str(&format!("{line}\n")),
-        }
-        if line.starts_with("[cluster.zones]") {
-            text.push_str(zone.as_deref().unwrap_or_default());
+    let zone = Value::from(replica.zone.as_str());
+    if document["cluster"].get("initial_zone").is_some() {
+        set_key(&mut document, "cluster", "initial_zone", zone)?;
+    } else if document["cluster"].get("zones").is_some() && !replica.zone.is_empty() {
+        set_key(&mut document, "cluster.zones", &replica.id.to_string(), zone)?;
+    }
+    // List the successor of each replaced member, so that the new replica finds the cluster when all are replaced.
+    let members = document["cluster"].as_table_like_mut().and_then(|keys| keys.get_mut("initial_members"));
+    if let Some(members) = members.and_then(Item::as_table_like_mut) {
+        let successor = |(key, address): (&str, &Item)| {
+            let (id, address) = (key.parse::<u64>().ok()?, address.as_str()?);
+            let holder = if address == replica.raft_address { replica.id } else { holders.at(address)? };
+            (holder != id).then(|| (key.to_owned(), holder.to_string(), toml_edit::value(address)))
+        };
+        let replaced: Vec<_> = members.iter().filter_map(successor).collect();
+        for (former, holder, address) in replaced {
+            members.remove(&former);
+            members.insert(&holder, address);
         }
     }
-    push_rest(&mut text, &mut values, section);
-    let missing: Vec<String> = values.iter().map(|((section, _), _)| (*section).to_owned()).collect();
-    for section in missing {
-        let mut rest = String::new();
-        push_rest(&mut rest, &mut values, &section);
-        if !rest.is_empty() {
-            text.push_str(&format!("\n[{section}]\n{rest}"));
-        }
-    }
-    text
-}
-
-fn push_rest(text: &mut String, values: &mut BTreeMap<(&str, &str), String>, section: &str) {
-    values.retain(|(of, key), value| {
-        if *of == section {
-            text.push_str(&format!("{key} = {value}\n"));
-        }
-        *of != section
-    });
+    Ok(document.to_string())
 }
 
 fn parse(path: &Path, text: &str) -> Result<toml::Table, InitError> {

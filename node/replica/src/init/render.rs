@@ -2,7 +2,9 @@
 
 use super::plan::{ClusterPlan, ReplicaPlan};
 use crate::config::{EXAMPLE, FrontNode};
+use muxd_common::config::set_key;
 use std::fmt::Write as _;
+use toml_edit::{DocumentMut, Value};
 
 /// A function that returns the content of `muxd.toml`.
 pub(super) type Renderer = fn(&ClusterPlan, &ReplicaPlan) -> String;
@@ -19,69 +21,45 @@ pub(super) fn config_with_initial_zone(plan: &ClusterPlan, replica: &ReplicaPlan
     config(&without_zones, replica).replacen("#   initial_zone = \"a\"", &line, 1)
 }
 
-/// Returns the content of `muxd.toml` in a form that version 0.8.0 can read.
+/// Returns the content of `muxd.toml`.
 pub(super) fn config(plan: &ClusterPlan, replica: &ReplicaPlan) -> String {
-    let mut values: Vec<(String, String)> = [
-        ("cluster.name", quoted(&plan.name)),
-        ("cluster.network", quoted(plan.network.name())),
-        ("cluster.replica_id", replica.id.to_string()),
-        ("raft.listen", quoted(&replica.raft_listen.to_string())),
-        ("api.listen", quoted(&replica.api_listen.to_string())),
-        ("metrics.listen", quoted(&replica.metrics_listen.to_string())),
-    ]
-    .into_iter()
-    .map(|(key, value)| (key.to_owned(), value))
-    .collect();
-    values.extend(plan.settings.iter().cloned());
-
-    let mut text = String::new();
-    let mut section = "";
-    let example = example_for(&values);
-    for line in example.lines() {
-        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            section = name;
-        }
-        if let (("cluster", true), Some(name)) = ((section, line.starts_with("replica_id = ")), &replica.name)
-        {
-            push(&mut text, &format!("replica_name = {}", quoted(name)));
-            continue;
-        }
-        let key = line
-            .split_once(" = ")
-            .filter(|_| !line.starts_with('#'))
-            .map(|(key, _)| format!("{section}.{key}"));
-        let value = key.as_ref().and_then(|key| values.iter().rev().find(|(name, _)| name == key));
-        if section == "cluster.zones" && line.starts_with('[') {
-            push(&mut text, line);
-            for member in plan.replicas.iter().filter(|member| !member.zone.is_empty()) {
-                push(&mut text, &format!("{} = {}", member.key(), quoted(&member.zone)));
-            }
-            continue;
-        }
-        match (section, &key, value) {
-            (_, Some(_), Some((name, value))) => {
-                let name = name.rsplit_once('.').map_or(name.as_str(), |(_, last)| last);
-                push(&mut text, &format!("{name} = {value}"));
-            }
-            // Drop the example's members, which the plan's members replace.
-            ("cluster.initial_members", Some(_), _) => {}
-            ("cluster.initial_members", None, _) if line.starts_with('[') => {
-                push(&mut text, line);
-                for member in &plan.replicas {
-                    push(&mut text, &format!("{} = {}", member.key(), quoted(&member.raft_address)));
-                }
-            }
-            _ => push(&mut text, line),
+    let mut document: DocumentMut =
+        example_for(&plan.settings).parse().expect("the example should be valid TOML");
+    // The plan's members replace those of the example.
+    document["cluster"]["initial_members"].as_table_mut().into_iter().for_each(toml_edit::Table::clear);
+    if replica.name.is_some() {
+        document["cluster"].as_table_mut().and_then(|keys| keys.remove("replica_id"));
+    }
+    let mut set = |section: &str, key: &str, value: Value| {
+        set_key(&mut document, section, key, value).expect("the example's sections should be tables");
+    };
+    set("cluster", "name", plan.name.as_str().into());
+    set("cluster", "network", plan.network.name().into());
+    match &replica.name {
+        Some(name) => set("cluster", "replica_name", name.as_str().into()),
+        None => set("cluster", "replica_id", replica.id.cast_signed().into()),
+    }
+    set("raft", "listen", replica.raft_listen.to_string().into());
+    set("api", "listen", replica.api_listen.to_string().into());
+    set("metrics", "listen", replica.metrics_listen.to_string().into());
+    for member in &plan.replicas {
+        set("cluster.initial_members", &member.key(), member.raft_address.as_str().into());
+        if !member.zone.is_empty() {
+            set("cluster.zones", &member.key(), member.zone.as_str().into());
         }
     }
+    for (path, value) in &plan.settings {
+        let (section, key) = path.rsplit_once('.').unwrap_or_default();
+        set(section, key, value.parse().unwrap_or_else(|_| value.as_str().into()));
+    }
+    let mut text = document.to_string();
     for node in &plan.front_nodes {
         text.push_str(&front_node(node));
     }
     text
 }
 
-/// Returns the example with the keys in `values`, and their sections, uncommented. The example comments out the newest
-/// sections because older versions reject them.
+/// Returns the example with the keys in `values`, and their sections, uncommented.
 fn example_for(values: &[(String, String)]) -> String {
     let mut text = String::new();
     let mut section = "";
@@ -94,7 +72,7 @@ fn example_for(values: &[(String, String)]) -> String {
             let key = written.split_once(" = ").map(|(key, _)| format!("{section}.{key}"));
             values.iter().any(|(name, _)| Some(name) == key.as_ref())
         };
-        push(&mut text, if wanted { written } else { line });
+        text.extend([if wanted { written } else { line }, "\n"]);
     }
     text
 }
@@ -108,11 +86,6 @@ pub(super) fn is_key(key: &str) -> bool {
     let example = toml::Value::Table(example);
     let found = key.split('.').try_fold(&example, |value, name| value.get(name));
     found.is_some_and(|value| !value.is_table())
-}
-
-fn push(text: &mut String, line: &str) {
-    text.push_str(line);
-    text.push('\n');
 }
 
 fn front_node(node: &FrontNode) -> String {
