@@ -4,7 +4,7 @@ pub struct SitRequest {
     /// The receipt for an `answer` that settles. The proxy makes it durable before it passes the answer on.
     #[prost(message, optional, tag = "3")]
     pub receipt: ::core::option::Option<SealedRecord>,
-    /// For a `claim`: whether the replica journals the HTLCs of hold invoices. Otherwise the journal records a gap.
+    /// For a `claim`: always true. A proxy of 0.10.0 would otherwise record a gap in its journal.
     #[prost(bool, tag = "4")]
     pub writes_receipts: bool,
     /// With a `receipt`: the decision that the proxy keeps until the HTLC is final.
@@ -180,7 +180,7 @@ pub mod journal_gap {
         Pruned = 2,
         /// A write failed or took too long.
         WriteFailed = 3,
-        /// A replica settled without a receipt, or owned the link although it writes none.
+        /// A client settled without a receipt.
         NoReceipt = 4,
         /// A file is damaged or missing.
         Damaged = 5,
@@ -320,7 +320,7 @@ pub struct FenceStatus {
     /// The other interceptors that are disconnected, and for which an HTLC has waited for ten seconds.
     #[prost(string, repeated, tag = "41")]
     pub absent_interceptors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether the proxy finishes decided settles by itself. False before version 0.10.0.
+    /// Whether the proxy finishes decided settles by itself, which it does if it has a journal.
     #[prost(bool, tag = "42")]
     pub keeps_decisions: bool,
     /// Whether the proxy's macaroon is known not to permit the protective force-close.
@@ -411,7 +411,7 @@ pub struct AppendLogRequest {
 pub struct AwaitLogRequest {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// The caller does not go ahead until some copy has the entry, so no gap is recorded. A proxy before 0.10.0 records one.
+    /// The caller does not go ahead until some copy has the entry, so no gap is recorded.
     #[prost(bool, tag = "2")]
     pub keeps_waiting: bool,
 }
@@ -421,7 +421,7 @@ pub struct AwaitLogResponse {
     pub is_stored: bool,
 }
 /// Whether the proxy can pay for a replica. A replica asks for it with the header `mux-cap-report-bin` in a call of
-/// `ListPayments`, and gets it in the response header of that name. A proxy before version 0.9.0 ignores the header.
+/// `ListPayments`, and gets it in the response header of that name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CapReport {
     /// The most that a payment may cost now, with its fee limit. Absent if the proxy does not pay for the caller's macaroon.
@@ -1582,7 +1582,7 @@ pub mod recovery_service_client {
     /// The fence, and the proxy's copy of the Raft log. Every call requires the same macaroon as `Sit`.
     ///
     /// A replica names its cluster in the header `mux-generation` of every call to a proxy. The proxy refuses the calls that
-    /// act on the node if it knows a later generation of that seed. A call without the header is from before every restore.
+    /// act on the node if it knows a later generation of that seed. A call without the header counts as from before every restore.
     #[derive(Debug, Clone)]
     pub struct RecoveryServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1782,7 +1782,7 @@ pub mod recovery_service_server {
     /// The fence, and the proxy's copy of the Raft log. Every call requires the same macaroon as `Sit`.
     ///
     /// A replica names its cluster in the header `mux-generation` of every call to a proxy. The proxy refuses the calls that
-    /// act on the node if it knows a later generation of that seed. A call without the header is from before every restore.
+    /// act on the node if it knows a later generation of that seed. A call without the header counts as from before every restore.
     #[derive(Debug)]
     pub struct RecoveryServiceServer<T> {
         inner: Arc<T>,
@@ -1959,8 +1959,7 @@ pub struct MessageTransport {
     /// The path key with which invoice requests arrive. The proxy drops messages with an unknown path key.
     #[prost(bytes = "bytes", tag = "2")]
     pub request_path_key: ::prost::bytes::Bytes,
-    /// The offers' `blinded_path` through this node, on which the proxy sends its probe requests. Replicas before 0.9.0 omit
-    /// it, and answer no probes.
+    /// The offers' `blinded_path` through this node, on which the proxy sends its probe requests.
     #[prost(bytes = "bytes", tag = "3")]
     pub request_path: ::prost::bytes::Bytes,
 }
@@ -2002,7 +2001,7 @@ pub struct MessageTransportStatus {
     #[prost(uint64, tag = "3")]
     pub exchange_id: u64,
     /// Why the last probe request got no reply, although the node takes messages. Empty if it got one, or if `problem` or
-    /// `warnings` say why none was sent. Proxies before 0.9.0 omit it.
+    /// `warnings` say why none was sent.
     #[prost(string, optional, tag = "4")]
     pub trip_problem: ::core::option::Option<::prost::alloc::string::String>,
 }

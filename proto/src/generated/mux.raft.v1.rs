@@ -7,7 +7,7 @@ pub struct Header {
     pub source: u64,
     #[prost(uint64, tag = "3")]
     pub target: u64,
-    /// The id of the sender's data directory. Empty if the sender's version predates feature level 2.
+    /// The id of the sender's data directory.
     #[prost(bytes = "bytes", tag = "4")]
     pub source_store: ::prost::bytes::Bytes,
     /// The id of the data directory that the Raft log has bound the target replica to. Empty if there is no binding yet.
@@ -17,7 +17,7 @@ pub struct Header {
     #[prost(bytes = "bytes", tag = "6")]
     pub source_run: ::prost::bytes::Bytes,
     /// The sender's address, from its configuration or its Raft log, for a receiver that was down and may not know it.
-    /// Empty if the sender is an older version or does not know its address yet.
+    /// Empty if the sender does not know its address yet.
     #[prost(string, tag = "7")]
     pub source_address: ::prost::alloc::string::String,
     /// Whether `source_address` comes from the sender's configuration. If so, a different address in the Raft log is out
@@ -392,7 +392,6 @@ pub struct ClockResponse {
 pub struct StandingRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
-    /// Absent before version 0.10.0.
     #[prost(message, optional, tag = "2")]
     pub history: ::core::option::Option<History>,
 }
@@ -483,8 +482,7 @@ pub struct StandingResponse {
     /// A committed entry that the caller once acknowledged, as far as the responder knows.
     #[prost(message, optional, tag = "9")]
     pub confirmed: ::core::option::Option<LogId>,
-    /// Whether the responder is the leader and the caller is not a member. The field is negated because older versions
-    /// omit it.
+    /// Whether the responder is the leader and the caller is not a member.
     #[prost(bool, tag = "10")]
     pub not_a_member: bool,
     /// Whether the caller's id belongs to a removed member and must not be reused.
@@ -493,13 +491,13 @@ pub struct StandingResponse {
     #[prost(uint64, tag = "12")]
     pub term: u64,
     /// The id of the leader as far as the responder knows, with its address in `leader_address`. 0 and empty if the
-    /// responder knows no leader or is an older version.
+    /// responder knows no leader.
     #[prost(uint64, tag = "13")]
     pub leader: u64,
     #[prost(string, tag = "14")]
     pub leader_address: ::prost::alloc::string::String,
     /// The voters in the latest membership that the responder knows, whose log id is `membership`. Absent if the responder
-    /// knows no membership or is an older version.
+    /// knows no membership.
     #[prost(message, repeated, tag = "15")]
     pub voters: ::prost::alloc::vec::Vec<Voter>,
     #[prost(message, optional, tag = "16")]
@@ -508,11 +506,10 @@ pub struct StandingResponse {
     /// existed when it joined.
     #[prost(bool, tag = "17")]
     pub cannot_vote: bool,
-    /// Whether nothing was ever written to the responder's data directory. The field has this polarity because older
-    /// versions omit it.
+    /// Whether nothing was ever written to the responder's data directory.
     #[prost(bool, tag = "18")]
     pub pristine: bool,
-    /// The initial members in the responder's configuration. Absent for older versions.
+    /// The initial members in the responder's configuration.
     #[prost(message, repeated, tag = "19")]
     pub first_members: ::prost::alloc::vec::Vec<Voter>,
     /// Whether the responder has seen that no replica has written anything yet. It bootstraps the cluster once a majority
@@ -533,20 +530,18 @@ pub struct StandingResponse {
     /// Whether the responder is the leader, the caller was removed, and the desired members include a replacement for it.
     #[prost(bool, tag = "24")]
     pub seat_open: bool,
-    /// The front nodes that the responder can reach. Absent for older versions.
+    /// The front nodes that the responder can reach.
     #[prost(message, optional, tag = "25")]
     pub front_nodes_reached: ::core::option::Option<FrontNodesReached>,
-    /// The voters of `membership` by configuration: two sets during joint consensus, otherwise one. Absent for older
-    /// versions.
+    /// The voters of `membership` by configuration: two sets during joint consensus, otherwise one.
     #[prost(message, repeated, tag = "26")]
     pub voter_sets: ::prost::alloc::vec::Vec<VoterSet>,
     /// The disk space that the responder has for new work, and the part of it that it keeps as a reserve. Absent if it is
-    /// unknown, and before version 0.9.0.
+    /// unknown.
     #[prost(uint64, optional, tag = "30")]
     pub disk_headroom_bytes: ::core::option::Option<u64>,
     #[prost(uint64, tag = "31")]
     pub disk_reserve_bytes: u64,
-    /// Absent before version 0.10.0.
     #[prost(message, optional, tag = "32")]
     pub history: ::core::option::Option<History>,
     /// The highest feature level that the responder supports, if an operator holds `feature_level_max` below it. Otherwise 0.
@@ -2125,10 +2120,10 @@ pub struct ReportRequest {
     /// Requests the stored macaroons instead of alarms and links. Never set on behalf of an API client.
     #[prost(bool, tag = "10")]
     pub joined_macaroons: bool,
-    /// Requests the replica's `timeline` instead of its alarms and links. A version before 0.8.0 ignores it.
+    /// Requests the replica's `timeline` instead of its alarms and links.
     #[prost(bool, tag = "15")]
     pub timeline_only: bool,
-    /// Requests a test delivery to this webhook instead of alarms and links. A version before 0.9.0 ignores it.
+    /// Requests a test delivery to this webhook instead of alarms and links.
     #[prost(uint64, optional, tag = "60")]
     pub test_webhook: ::core::option::Option<u64>,
     /// The time of the latest verified backup that the sender knows of, or 0.
@@ -2143,7 +2138,7 @@ pub struct ReportRequest {
     /// Whether the sender is shutting down gracefully, so that its absence is expected.
     #[prost(bool, tag = "90")]
     pub stopping: bool,
-    /// Requests at most this many `htlc_refusals` instead of alarms and links. A version before 0.10.0 ignores it.
+    /// Requests at most this many `htlc_refusals` instead of alarms and links.
     #[prost(uint32, tag = "100")]
     pub latest_refusals: u32,
 }
@@ -2166,7 +2161,6 @@ pub struct RelayResponse {
     pub joined_macaroons: ::prost::alloc::vec::Vec<JoinedMacaroon>,
     #[prost(message, repeated, tag = "3")]
     pub refusals: ::prost::alloc::vec::Vec<super::super::v1::TimelineEntry>,
-    /// Empty before version 0.10.0, which has only `refusals`.
     #[prost(message, repeated, tag = "100")]
     pub htlc_refusals: ::prost::alloc::vec::Vec<super::super::v1::HtlcRefusal>,
     #[prost(message, optional, tag = "4")]
@@ -2184,15 +2178,15 @@ pub struct RelayResponse {
     pub disk_free_bytes: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "21")]
     pub disk_size_bytes: ::core::option::Option<u64>,
-    /// As in `ReportRequest`. Absent before version 0.8.0.
+    /// As in `ReportRequest`.
     #[prost(uint64, optional, tag = "22")]
     pub last_backup_ms: ::core::option::Option<u64>,
-    /// The index of the last entry that the replica has applied. Absent before version 0.9.0.
+    /// The index of the last entry that the replica has applied.
     #[prost(uint64, optional, tag = "30")]
     pub applied_index: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "60")]
     pub webhook_attempt: ::core::option::Option<super::super::v1::Attempt>,
-    /// The keys that must be equal on all replicas. Empty before version 0.9.0.
+    /// The keys that must be equal on all replicas.
     #[prost(message, repeated, tag = "61")]
     pub settings: ::prost::alloc::vec::Vec<SettingFingerprint>,
     /// Identifies what the Raft log contributes to `settings`.
@@ -2201,7 +2195,7 @@ pub struct RelayResponse {
     /// The checks that the replica could not make.
     #[prost(message, repeated, tag = "90")]
     pub unchecked: ::prost::alloc::vec::Vec<super::super::v1::Alarm>,
-    /// The active offers by their working paths. Absent without a quorum, and before version 0.9.0.
+    /// The active offers by their working paths. Absent without a quorum.
     #[prost(uint32, optional, tag = "91")]
     pub offers_without_path: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "92")]

@@ -151,7 +151,7 @@ pub struct GetStatusResponse {
     /// members support the next level.
     #[prost(uint32, tag = "19")]
     pub feature_level: u32,
-    /// The id of the first replica that had the called replica's name. 0 before version 0.10.0.
+    /// The id of the first replica that had the called replica's name.
     #[prost(uint64, tag = "30")]
     pub member_slot: u64,
     /// Absent unless the cluster was restored from a backup.
@@ -664,7 +664,7 @@ pub struct ListInvoicesRequest {
     #[prost(string, tag = "6")]
     pub application: ::prost::alloc::string::String,
     /// Return only invoices whose description contains this text, or whose hash starts with these 6 or more hexadecimal
-    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes. A version before 0.8.0 ignores it.
+    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes.
     #[prost(string, tag = "7")]
     pub search: ::prost::alloc::string::String,
     /// Return only invoices that were created at or after this time, in milliseconds since the Unix epoch.
@@ -3121,7 +3121,7 @@ pub struct FirewallStatus {
     #[prost(string, tag = "10")]
     pub kind: ::prost::alloc::string::String,
     /// What the firewall does now: "enforces", "observes", "absent" if the node has no proxy, or "unreachable". Also set
-    /// with an `error`. Empty before version 0.8.0.
+    /// with an `error`.
     #[prost(string, tag = "11")]
     pub state: ::prost::alloc::string::String,
 }
@@ -3189,8 +3189,7 @@ pub struct FirewallPeer {
     /// The peer's alias in LND's graph. Empty if the proxy's macaroon does not permit GetNodeInfo.
     #[prost(string, tag = "7")]
     pub alias: ::prost::alloc::string::String,
-    /// The peer's pending HTLCs on its fullest channel, and that channel's slots. Both are 0 if the peer has no channel,
-    /// and from a proxy before version 0.8.0.
+    /// The peer's pending HTLCs on its fullest channel, and that channel's slots. Both are 0 if the peer has no channel.
     #[prost(uint32, tag = "8")]
     pub slots_used: u32,
     #[prost(uint32, tag = "9")]
@@ -3231,7 +3230,7 @@ pub struct ListFirewallPeersRequest {
     /// 0 means 25. A page has at most 1000.
     #[prost(uint32, tag = "6")]
     pub limit: u32,
-    /// Sorts by `slots_used` as a share of `slots` first, and then by `order`. A proxy before version 0.8.0 ignores it.
+    /// Sorts by `slots_used` as a share of `slots` first, and then by `order`.
     #[prost(bool, tag = "7")]
     pub by_slot_usage: bool,
 }
@@ -4537,10 +4536,10 @@ pub struct GetOverviewResponse {
     /// The checks that could not be made, each with the reason and a remedy.
     #[prost(message, repeated, tag = "21")]
     pub unchecked: ::prost::alloc::vec::Vec<Alarm>,
-    /// The called replica's wall clock. 0 before version 0.8.0, which makes fewer checks.
+    /// The called replica's wall clock.
     #[prost(uint64, tag = "22")]
     pub checked_at_ms: u64,
-    /// Whether the cluster can receive and send payments. Both are absent before version 0.9.0.
+    /// Whether the cluster can receive and send payments.
     #[prost(message, optional, tag = "40")]
     pub receiving: ::core::option::Option<Headline>,
     #[prost(message, optional, tag = "50")]
@@ -4646,7 +4645,7 @@ pub struct Alarm {
     pub summary: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub remedy: ::prost::alloc::string::String,
-    /// The underlying error, if there is one. A version before 0.9.0 sets neither this field nor the following ones.
+    /// The underlying error, if there is one.
     #[prost(string, tag = "5")]
     pub detail: ::prost::alloc::string::String,
     /// What the finding is about, by label, such as "node" for a front node's alias and "peer" for a replica's id.
@@ -4871,7 +4870,7 @@ pub struct ClusterTimeline {
     /// The time before which nothing is known.
     #[prost(uint64, tag = "2")]
     pub since_ms: u64,
-    /// The replicas that contributed nothing, because they did not respond or run a version before 0.8.0.
+    /// The replicas that contributed nothing, because they did not respond.
     #[prost(uint64, repeated, tag = "3")]
     pub missing_replicas: ::prost::alloc::vec::Vec<u64>,
 }
@@ -5851,10 +5850,10 @@ pub struct GetSendingStatusResponse {
     /// The highest `sendable_msat` of the nodes that can get a new payment. 0 while the replica starts no payments.
     #[prost(uint64, tag = "10")]
     pub largest_payment_msat: u64,
-    /// How to turn sending on, if `nodes` is empty. Empty before version 0.9.0.
+    /// How to turn sending on, if `nodes` is empty.
     #[prost(string, tag = "11")]
     pub remedy: ::prost::alloc::string::String,
-    /// As `sending` in `GetOverviewResponse`. Absent before version 0.9.0.
+    /// As `sending` in `GetOverviewResponse`.
     #[prost(message, optional, tag = "50")]
     pub headline: ::core::option::Option<Headline>,
 }
@@ -5946,7 +5945,7 @@ pub struct ListOutgoingPaymentsRequest {
     #[prost(string, tag = "6")]
     pub application: ::prost::alloc::string::String,
     /// Returns only payments whose description contains this text, or whose hash starts with these 6 or more hexadecimal
-    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes. A version before 0.8.0 ignores it.
+    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes.
     #[prost(string, tag = "7")]
     pub search: ::prost::alloc::string::String,
 }
@@ -7403,7 +7402,6 @@ pub struct BooksReport {
     /// What the check could not read, at most 1,000 entries.
     #[prost(message, repeated, tag = "10")]
     pub gaps: ::prost::alloc::vec::Vec<ReceiptGap>,
-    /// Absent before version 0.9.0, which does not check outgoing payments.
     #[prost(message, optional, tag = "30")]
     pub outgoing: ::core::option::Option<OutgoingBooks>,
 }
