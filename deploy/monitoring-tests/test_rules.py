@@ -175,7 +175,7 @@ def scraped(cluster, annotations):
     return {name: text for name, text in labels.items() if text and not name.startswith("__")}
 
 
-@pytest.mark.parametrize("patch", ["lnd-proxy", "cln-proxy", None], ids=["LND", "Core Lightning", "patch of 0.9.0"])
+@pytest.mark.parametrize("patch", ["lnd-proxy", "cln-proxy", None], ids=["LND", "Core Lightning", "no annotations"])
 def test_a_release_does_not_claim_the_proxy_of_another(evaluate, patch):
     production, staging = Cluster("shop", "pay"), Cluster("staging", "pay")
     annotations = {}
@@ -200,15 +200,14 @@ def test_a_proxy_that_is_scraped_for_two_clusters_still_alerts(evaluate):
 
 
 def test_every_clause_keeps_the_clusters_apart():
-    """Also covers the clauses for older replicas, which the other tests do not fire."""
     found = {
         (rule["alert"], labels)
         for rule in alerts()
         for labels in re.findall(r"\b(?:on|by) \(([^)]*)\)", rule["expr"])
         if not labels.startswith(("job, namespace", "mux_cluster", "namespace, cronjob"))
     }
-    # These ask whether there is any cluster, whether there are several, and about series without a namespace.
-    assert found == {("MuxNoQuorum", ""), ("MuxProxyAway", ""), ("MuxBackupOld", "job")}
+    # These ask whether there is any cluster, and whether there are several.
+    assert found == {("MuxNoQuorum", ""), ("MuxProxyAway", "")}
 
 
 def outage(**labels):

@@ -32,33 +32,22 @@ tests:
               summary: "mux: zone x holds a majority of the voters, so losing it would stop the cluster"
               runbook_url: deploy/runbooks/MuxZoneMajority.md
 
-  - name: an alert fires throughout an upgrade from 0.8.0, and then only for the findings that it selects
+  - name: an alert fires only for the findings that it selects
     interval: 1m
     input_series:
-      - {series: 'mux_ready{job="mux",instance="mux-0"}', values: '1x20'}
-      - {series: 'mux_ready{job="mux",instance="mux-1"}', values: '1x20'}
-      - {series: 'mux_build_info{job="mux",instance="mux-0",version="0.8.0"}', values: '1x11 stale'}
-      - {series: 'mux_build_info{job="mux",instance="mux-0",version="0.9.0"}', values: '_x12 1x8'}
-      - {series: 'mux_alarm_checks_total{job="mux",instance="mux-0"}', values: '_x12 0+12x8'}
-      - {series: 'mux_alarm_checks_total{job="mux",instance="mux-1"}', values: '_x8 0+12x12'}
       - {series: 'mux_replica_info{job="mux",instance="mux-1",peer="2"}', values: '1x20'}
-      - {series: 'mux_raft_clock_differs{job="mux",instance="mux-0",peer="2"}', values: '1x20'}
-      - {series: 'mux_alarm_active{job="mux",instance="mux-1",name="MuxClockWrong",peer="2"}', values: '_x12 1x5 stale'}
+      - {series: 'mux_alarm_active{job="mux",instance="mux-1",name="MuxClockWrong",peer="2"}', values: '1x17 stale'}
       - {series: 'mux_alarm_active{job="mux",instance="mux-1",name="MuxWebhookFails",cause="receiver"}', values: '_x8 1x12'}
     alert_rule_test:
       - eval_time: 6m
         alertname: MuxClockWrong
-        exp_alerts: &clock_wrong
+        exp_alerts:
           - exp_labels: {job: mux, instance: mux-1, peer: "2", severity: warning}
             exp_annotations:
               summary: "mux: the clock of replica mux-1 is wrong"
               runbook_url: deploy/runbooks/MuxClockWrong.md
-      - {eval_time: 10m, alertname: MuxClockWrong, exp_alerts: *clock_wrong}
-      - {eval_time: 13m, alertname: MuxClockWrong, exp_alerts: *clock_wrong}
       - {eval_time: 19m, alertname: MuxClockWrong}
       - {eval_time: 19m, alertname: MuxWebhookFails}
-      - {eval_time: 11m, alertname: MuxChecksStopped}
-      - {eval_time: 19m, alertname: MuxChecksStopped}
 
   - name: checks that stop fire an alert, and a check adds no second alert to that of a scraped proxy
     interval: 1m
@@ -124,8 +113,7 @@ tests:
       - {series: 'mux_ready{job="mux",instance="mux-2"}', values: '1x20 _x4 1x70'}
       - {series: 'mux_raft_has_quorum{job="mux",instance="mux-0"}', values: '1x40 _x4 1x70'}
       - {series: 'mux_raft_has_quorum{job="mux",instance="mux-1"}', values: '1x30 _x4 1x70'}
-      - {series: 'mux_raft_replication_lag_entries{job="mux",instance="mux-0",peer="2"}', values: '0x70'}
-      - {series: 'mux_raft_replication_lag_entries{job="mux",instance="mux-0",peer="3"}', values: '0x70'}
+      - {series: 'mux_raft_members{job="mux",instance="mux-0"}', values: '3x70'}
       - {series: 'mux_raft_elections_total{job="mux",instance="mux-0"}', values: '0x20 1x10 3x70'}
     alert_rule_test:
       - {eval_time: 6m, alertname: MuxReplicaMissing}
@@ -140,8 +128,7 @@ tests:
       - {series: 'mux_ready{job="mux",instance="mux-1"}', values: '1x80 _x400'}
       - {series: 'mux_ready{job="mux",instance="mux-2"}', values: '1x20 _x400'}
       - {series: 'mux_raft_has_quorum{job="mux",instance="mux-0"}', values: '1x80 0x40 _x400'}
-      - {series: 'mux_raft_replication_lag_entries{job="mux",instance="mux-0",peer="2"}', values: '0x120 _x400'}
-      - {series: 'mux_raft_replication_lag_entries{job="mux",instance="mux-0",peer="3"}', values: '0x120 _x400'}
+      - {series: 'mux_raft_members{job="mux",instance="mux-0"}', values: '3x120 _x400'}
       # A second, healthy cluster must not suppress the alert.
       - {series: 'mux_raft_has_quorum{job="other",instance="other-0"}', values: '1x600'}
     alert_rule_test:
@@ -443,22 +430,6 @@ tests:
             exp_annotations:
               summary: "observing: the firewall would reject 50% of forwards"
               runbook_url: deploy/runbooks/MuxFirewallRejects.md
-
-  - name: on a replica before 0.9.0, an outgoing payment fires after an hour in flight, until it ends
-    interval: 1m
-    input_series:
-      - {series: 'mux_outgoing_oldest_in_flight_seconds{job="mux",instance="mux-0"}', values: '0+60x70 0x5'}
-      - {series: 'mux_ready{job="mux",instance="mux-0"}', values: '1x76'}
-    alert_rule_test:
-      - {eval_time: 60m, alertname: MuxPaymentStuck}
-      - eval_time: 68m
-        alertname: MuxPaymentStuck
-        exp_alerts:
-          - exp_labels: {job: mux, severity: warning}
-            exp_annotations:
-              summary: "mux: an outgoing payment has been in flight for more than an hour"
-              runbook_url: deploy/runbooks/MuxPaymentStuck.md
-      - {eval_time: 73m, alertname: MuxPaymentStuck}
 
   - name: the journal's alerts fire until their causes end, even if a disk fails only at times
     interval: 15s

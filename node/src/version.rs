@@ -1,4 +1,4 @@
-//! The output of `--version`, such as `0.6.0 (0123456789ab)`. Includes the commit if it was known at build time.
+//! The output of `--version`, such as `0.11.0 (0123456789ab)`. Includes the commit if it was known at build time.
 //!
 //! The commit comes from the build's `MUX_COMMIT` variable, or else from the git checkout. This file is part of the
 //! binaries and not the library, so that a new commit rebuilds only the binaries.

@@ -20,7 +20,7 @@ static REST: LazyLock<Rest> = LazyLock::new(|| {
         };
         status.into_http::<Body>()
     });
-    Rest::new(services.into(), Origins::default()).expect("the built-in protobuf descriptors should load")
+    Rest::new(services.into(), Origins::default())
 });
 
 /// Sends `data`, which has the form `METHOD URI BODY`, as a request. No input may cause an internal error.

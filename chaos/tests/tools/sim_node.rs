@@ -156,8 +156,7 @@ impl SingleReplicaFixture {
         if !security.paying_nodes.is_empty() {
             of_node.auth = ApiAuth::Macaroon;
         }
-        let node =
-            Node::start_with(of_node, security, keys, consensus, Arc::new(Readiness::default()), wiring);
+        let node = Node::start(of_node, security, keys, consensus, Arc::new(Readiness::default()), wiring);
         let node = Box::pin(node).await.unwrap();
         wires.net.listen("api", node.routes());
         let mut peers: Vec<Arc<dyn FrontPeer>> = Vec::new();

@@ -97,12 +97,10 @@ struct Call {
 
 impl Rest {
     /// Creates a gateway for the LND services in `routes`.
-    ///
-    /// # Errors
-    /// None. The signature is that of earlier releases.
-    pub fn new(routes: Routes, origins: Origins) -> Result<Self, String> {
+    #[must_use]
+    pub fn new(routes: Routes, origins: Origins) -> Self {
         let shared = GatewayState { origins, tasks: TaskTracker::new() };
-        Ok(Self { routes: routes.prepare(), shared: Arc::new(shared) })
+        Self { routes: routes.prepare(), shared: Arc::new(shared) }
     }
 
     /// Returns routes that pass gRPC requests to the services and all other requests to this gateway.

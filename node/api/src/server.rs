@@ -249,22 +249,12 @@ pub struct ApiServer {
 
 impl ApiServer {
     /// Serves the API on `listener` until [`ApiServer::stop`]. `clients` limits the concurrent connections, and
-    /// `origins` lists the web origins that may use REST.
+    /// `origins` lists the web origins that may use REST. With `client_ca` (PEM), every client needs a
+    /// certificate from that CA.
     ///
     /// # Errors
     /// The certificate, the key or the socket is unusable.
     pub fn start(
-        api: &ApiRoutes,
-        listener: TcpListener,
-        tls: &ApiTls,
-        clients: usize,
-        origins: Origins,
-    ) -> Result<Self, String> {
-        Self::start_with(api, listener, tls, None, clients, origins).map_err(|error| format!("{error:#}"))
-    }
-
-    /// Serves the API like [`ApiServer::start`]. With `client_ca` (PEM), every client needs a certificate from that CA.
-    pub fn start_with(
         api: &ApiRoutes,
         listener: TcpListener,
         tls: &ApiTls,
@@ -277,7 +267,7 @@ impl ApiServer {
         let tls = ServerTls::new(&tls.cert, &tls.key, client_ca)
             .map_err(|error| anyhow!("api.tls_cert, api.tls_key{also}: {error}"))?
             .with_http1();
-        let rest = Rest::new(api.routes(), origins).map_err(anyhow::Error::msg)?;
+        let rest = Rest::new(api.routes(), origins);
         let router = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))

@@ -330,7 +330,7 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
     let load = config_on_disk::of_replica(&config, &args.overrides);
     runtime.spawn(config_on_disk::watch(absolute(&args.config), load, |_| ()));
     // Boxing the future reduces compile time: `block_on` compiles a future of a concrete type three times.
-    let outcome = runtime.block_on(muxd_server::server::run_with(config, security, disguise).boxed_local());
+    let outcome = runtime.block_on(muxd_server::server::run(config, security, disguise).boxed_local());
     telemetry.end();
     // Tasks that are still running must not delay the exit.
     runtime.shutdown_background();

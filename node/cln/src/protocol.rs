@@ -1,7 +1,7 @@
 //! The messages between the plugin and the proxy.
 //!
-//! Upgrading the plugin takes a restart of CLN, so a proxy must keep working with older plugins. Each side ignores
-//! messages that it cannot parse.
+//! Upgrading the plugin takes a restart of CLN, so a proxy also works with the plugin of the previous release. Each
+//! side ignores messages that it cannot parse.
 
 use crate::rpc::{Block, Forward, HookCall, hex_bytes};
 use mux_machine::types::NodePubkey;
@@ -26,8 +26,7 @@ pub(crate) const DATASTORE_PREFIX: &str = "mux";
 /// The method of CLN's chain backend that returns a block.
 pub(crate) const BLOCK_METHOD: &str = "getrawblockbyheight";
 
-/// The plugin's own method that subscribes a connection to the onion messages for the node `id`. It is a request,
-/// because the plugin of 0.7.0 refuses an unknown method, but ignores an unknown message.
+/// The plugin's own method that subscribes a connection to the onion messages for the node `id`.
 pub(crate) const RECEIVE_METHOD: &str = "mux-receive-onion-messages";
 
 /// The start of the error for a method that the plugin does not relay.
@@ -44,7 +43,7 @@ pub(crate) enum ToPlugin {
     Ping,
     /// Asks for the hook calls and notifications, which only one proxy receives.
     Intercept,
-    /// Asks for [`Event::PeerChanged`], which the proxies of 0.7.0 do not know.
+    /// Asks a plugin of 0.10.0 for [`Event::PeerChanged`]. Later ones always send it.
     NamePeers,
     /// Calls one of the RPC methods that the plugin permits.
     Request {
@@ -86,6 +85,8 @@ pub(crate) enum FromPlugin {
     /// The first message on a connection.
     Hello {
         version: u32,
+        /// The plugin's highest feature level. Version 0.10.0 announces none.
+        level: Option<u16>,
     },
     /// The response to [`ToPlugin::Intercept`]. If it is granted, the last block and all held HTLCs follow.
     Intercepting(bool),
@@ -110,7 +111,7 @@ pub(crate) enum Event {
         funding_msat: u64,
     },
     Block(Block),
-    /// A channel changed its state, or an unnamed peer connected or disconnected.
+    /// A channel changed its state, or CLN did not name the peer that connected or disconnected.
     ChannelsChanged,
     /// This peer connected or disconnected.
     PeerChanged(NodePubkey),

@@ -108,7 +108,6 @@ pub(crate) struct Forward {
     pub(crate) in_htlc_id: u64,
     pub(crate) out_channel: Option<Scid>,
     pub(crate) status: String,
-    /// The plugin of 0.7.0 omits this.
     pub(crate) failcode: Option<u32>,
 }
 

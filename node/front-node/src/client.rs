@@ -13,6 +13,7 @@ mod permissions;
 mod preimages;
 mod proxy_calls;
 mod relayed_calls;
+mod version_check;
 
 pub(super) use channel_points::ChannelPoints;
 pub use clock_calls::check_time_caveat;
@@ -23,6 +24,7 @@ pub use payment_calls::{
 
 use super::error::{LndError, PROXY_REFUSES, Refusal};
 use super::gate;
+use super::handshake;
 use super::kind::{FRONT_NODE_KIND, NodeKind};
 use super::net::LndNet;
 use mux_machine::types::NodePubkey;
@@ -122,6 +124,8 @@ impl Interceptor for Macaroon {
 pub(super) struct ProxyInfo {
     /// Whether the proxy has interceptors other than the cluster.
     pub(super) serves_others: bool,
+    /// The feature level that the proxy has announced.
+    level: Option<u16>,
 }
 
 /// A connection to the active endpoint of a front node. Cheap to clone; all clones share the connection.
@@ -249,9 +253,10 @@ impl LndClient {
                 self.kind.get_or_init(|| NodeKind::Cln);
             }
             let proxy = answer.metadata().get(PROXY).map(|proxy| proxy.as_bytes().to_vec());
-            Ok(Response::new((proxy, answer.into_inner().state())))
+            let level = handshake::announced(answer.metadata().as_ref());
+            Ok(Response::new((proxy, level, answer.into_inner().state())))
         };
-        let (proxy, state) = self.once("GetState", answer).await?;
+        let (proxy, level, state) = self.once("GetState", answer).await?;
         match proxy {
             Some(kind) if kind == NO_CLUSTER.as_bytes() => {
                 return Err(Refusal::InterceptorsPort { endpoint: self.endpoint.clone() }.into());
@@ -261,7 +266,7 @@ impl LndClient {
                 return Err(LndError::Unreachable { endpoint: self.endpoint.clone(), reason });
             }
             Some(kind) => {
-                self.proxied.get_or_init(|| ProxyInfo { serves_others: kind != ALONE.as_bytes() });
+                self.proxied.get_or_init(|| ProxyInfo { serves_others: kind != ALONE.as_bytes(), level });
             }
             None => {}
         }
@@ -435,7 +440,9 @@ impl LndClient {
         requests: impl Stream<Item = SitRequest> + Send + 'static,
     ) -> Result<Streaming<SitResponse>, LndError> {
         let mut client = SeatServiceClient::new(self.authorized());
-        self.subscribe("Sit", client.sit(requests)).await
+        let mut request = Request::new(requests);
+        handshake::announce(request.metadata_mut().as_mut());
+        self.subscribe("Sit", client.sit(request)).await
     }
 
     /// Converts a gRPC status to an [`LndError`], and records whether LND rejected the macaroon.

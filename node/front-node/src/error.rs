@@ -2,6 +2,7 @@ mod wording;
 
 pub use wording::RENEW_JOIN_FILE;
 
+use mux_machine::machine::level::OutdatedProgram;
 use mux_machine::types::NodePubkey;
 use std::path::PathBuf;
 use tonic::{Code, Status};
@@ -81,6 +82,9 @@ pub enum Refusal {
     /// Another implementation has taken the place of the one that this connection knows.
     #[error("the node has changed between LND and Core Lightning; reconnecting")]
     OtherImplementation,
+    /// The proxy is older than the previous release.
+    #[error(transparent)]
+    Outdated(OutdatedProgram),
     /// The endpoint is a proxy's listener for another interceptor.
     #[error(
         "{endpoint} is a proxy's port for another interceptor: use the address in the proxy's cluster.listen"
@@ -153,7 +157,7 @@ pub enum Outage {
 pub(crate) const PROXY_REFUSES: &str =
     "the proxy at this address cannot use its LND: see the proxy's log output";
 
-/// The prefixes of the errors with which a running proxy says that it lacks its node. Released proxies send them.
+/// The prefixes of the errors with which a running proxy says that it lacks its node. Never reword them.
 const PROXY_LACKS_NODE: [&str; 4] = [
     "the proxy cannot reach its Lightning node",
     "the proxy's connection to LND failed",
@@ -278,14 +282,9 @@ pub fn is_no_route(status: &Status) -> bool {
     errors.iter().any(|error| status.message().contains(error))
 }
 
-/// A proxy before 0.8.0 passes the call on to its node. litd has its own errors for a method that it does not know.
+/// A proxy passes a call for a service that it does not run on to its node. litd has its own errors for such a method.
 pub(crate) fn is_unknown_method(status: &Status) -> bool {
-    let errors_of_litd = [
-        "unknown request",
-        "UpdateJournal: unknown permissions required for method",
-        "CheckFence: unknown permissions required for method",
-        "Exchange: unknown permissions required for method",
-    ];
+    let errors_of_litd = ["unknown request", "unknown permissions required for method"];
     status.code() == Code::Unimplemented
         || errors_of_litd.iter().any(|error| status.message().ends_with(error))
 }

@@ -4,20 +4,8 @@
 //! every new stream, and each error says what the operator must change.
 
 use super::error::Refusal;
-use crate::release::CLN_PREFIX;
 use mux_machine::types::NodePubkey;
 use mux_proto::lnrpc::GetInfoResponse;
-
-/// The text after the version of a Core Lightning node whose plugin cannot read the time of a block.
-pub const OLD_PLUGIN_SUFFIX: &str = " with mux-cln-plugin 0.7.0";
-
-/// Returns whether a Core Lightning node's plugin or proxy is too old to report the time of its last block.
-#[must_use]
-pub fn lacks_block_time(info: &GetInfoResponse) -> bool {
-    let has_old_proxy =
-        info.version.starts_with(CLN_PREFIX) && info.synced_to_chain && info.best_header_timestamp == 0;
-    has_old_proxy || info.version.ends_with(OLD_PLUGIN_SUFFIX)
-}
 
 /// Checks a node's public key, network and flags. An old release is refused only when a node is added: see
 /// [`NodeRelease`](crate::NodeRelease).

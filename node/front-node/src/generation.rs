@@ -34,7 +34,7 @@ impl Generation {
         Some(Self { seed: hex::decode(seed).ok()?.try_into().ok()?, token })
     }
 
-    /// Returns the generation of a caller. Replicas before 0.9.0 and other clients have none.
+    /// Returns the generation of a caller. A client that is no replica has none.
     #[must_use]
     pub fn of_caller(headers: &HeaderMap) -> Option<Self> {
         Self::parse(headers.get(HEADER)?.to_str().ok()?)

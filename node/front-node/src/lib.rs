@@ -11,6 +11,7 @@
 //!   [`BackendProperties`] states how they differ.
 //! * [`LndNet`] abstracts the transport. [`TlsNet`] implements it with TCP, TLS and a pinned certificate.
 //! * [`LndClient`] makes the calls. Each call has a timeout, but open streams have none.
+//! * [`handshake`] refuses programs that are older than the previous release.
 //! * [`Generation`] names the cluster to a proxy's fence.
 //! * [`PaymentClient`] makes the calls for outgoing payments.
 //! * [`adapter`] converts between LND's interceptor messages and the backend-neutral HTLC types.
@@ -32,6 +33,7 @@ mod endpoints;
 mod error;
 pub mod gate;
 mod generation;
+pub mod handshake;
 pub mod join;
 mod kind;
 mod listing;

@@ -8,7 +8,7 @@
 //!
 //! An HTLC was added during the stream if it is pending now but was missing from the first channel list on this stream.
 //! LND 0.21 reports this without a query: each commitment that the peer signs causes a channel event that lists the
-//! HTLCs before they are delivered. Older versions need one `ListChannels` call for each channel, which is expensive
+//! HTLCs before they are delivered. Older LND versions need one `ListChannels` call for each channel, which is expensive
 //! with thousands of channels.
 
 use crate::DeliveryOrder;

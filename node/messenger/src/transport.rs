@@ -114,11 +114,9 @@ impl Transport {
         }
     }
 
-    /// Returns the offers' path, unless a replica is attached that would take a probe request for an invalid request.
+    /// Returns the offers' path, if an attached replica has sent it.
     pub(crate) fn path_to_probe(&self) -> Option<MessagePath> {
-        let state = self.state.lock();
-        let is_unanimous = state.request_paths.len() == state.streams.len();
-        state.request_paths.values().next().filter(|_| is_unanimous).cloned()
+        self.state.lock().request_paths.values().next().cloned()
     }
 
     pub(crate) fn set_connection(&self, connection: Option<Arc<dyn MessageConnection>>) {

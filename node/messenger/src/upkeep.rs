@@ -44,7 +44,7 @@ const WARNINGS_TIMEOUT: Duration = Duration::from_secs(3);
 const TOO_SLOW: &str = "the node was too slow to relay the proxy's test message: check its load";
 const UNANSWERED: &str = "the proxy's test request got no reply through the node: check that the cluster has a quorum, \
     the node's load and log, and mux_proxy_onion_messages_total for a flood of requests";
-const OLD_REPLICA: &str = "a replica is older than 0.9.0: finish the upgrade";
+const NO_PATH: &str = "no replica has sent the offers' path";
 
 /// What became of a probe request.
 enum Trip {
@@ -163,7 +163,7 @@ impl Upkeep {
 
     async fn send_probe_request(&self, connection: &dyn MessageConnection) -> Trip {
         let Some(path) = self.transport.path_to_probe() else {
-            return Trip::Unchecked(NodeProblem(OLD_REPLICA.to_owned()));
+            return Trip::Unchecked(NodeProblem(NO_PATH.to_owned()));
         };
         let peer = match connection.probe_peer().await {
             Ok(peer) => peer,

@@ -12,7 +12,8 @@ use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResp
 use muxd_common::task;
 use muxd_front_node::Generation;
 use muxd_front_node::adapter::{request_to_lnd, resolution_from_lnd};
-use std::sync::Arc;
+use muxd_front_node::handshake::{self, PeerVersion};
+use std::sync::{Arc, Once};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::server::StreamingService;
 use tonic::{Request, Response, Status, Streaming};
@@ -100,7 +101,25 @@ async fn attach(
         }
     };
     tokio::try_join!(access::check(&lnd, &headers), records)?;
+    if matches!(role, ClientRole::Replica { .. }) {
+        check_version(&headers)?;
+    }
     slot.attach(role, caller).await
+}
+
+/// Refuses an outdated replica before it gets any HTLC, so the node keeps the HTLCs that it holds.
+fn check_version(headers: &HeaderMap) -> Result<(), Status> {
+    static LOGGED: Once = Once::new();
+    let version = match handshake::announced(headers) {
+        Some(level) => PeerVersion::Announced(level),
+        // A replica of 0.10.0 names its generation.
+        None if Generation::of_caller(headers).is_some() => PeerVersion::Silent,
+        None => PeerVersion::Older,
+    };
+    handshake::check("the replica", version).map_err(|error| {
+        LOGGED.call_once(|| tracing::error!(%error, "refusing a replica"));
+        Status::failed_precondition(format!("the proxy refuses the stream, because {error}"))
+    })
 }
 
 /// Builds the response stream to a client. The stream ends when the `reading` future, which reads the client's
@@ -140,12 +159,12 @@ fn owned(request: SharedRequest) -> ForwardHtlcInterceptRequest {
 }
 
 async fn read_replica_messages(mut requests: Streaming<SitRequest>, to: ResponseSender) {
-    while let Ok(Some(SitRequest { word, receipt, writes_receipts, decision })) = requests.message().await {
+    while let Ok(Some(SitRequest { word, receipt, decision, .. })) = requests.message().await {
         match word {
             Some(sit_request::Word::Answer(answer)) => {
                 to.send(resolution_from_lnd(answer), (receipt, decision)).await
             }
-            Some(sit_request::Word::Claim(at)) => to.claim(at, writes_receipts).await,
+            Some(sit_request::Word::Claim(at)) => to.claim(at).await,
             // Ignore message types from newer versions.
             None => {}
         }

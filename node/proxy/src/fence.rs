@@ -107,19 +107,14 @@ impl Fence {
         self.changed.subscribe()
     }
 
-    /// Notes that a replica is connected, with its log time or 0.
-    pub(crate) fn note_replica(&self, caller: Caller, log_time_ms: u64) {
-        self.rules.lock().note_replica(self.began.elapsed(), caller, log_time_ms);
-    }
-
     pub(crate) async fn check(
         self: &Arc<Self>,
         generation: Generation,
         request: &CheckFenceRequest,
     ) -> FenceStatus {
-        self.note_replica(Some(generation), request.log_time_ms);
         let (mut verdict, newest, takes_over) = {
             let mut rules = self.rules.lock();
+            rules.note_log_time(self.began.elapsed(), generation, request.log_time_ms);
             if request.has_settled {
                 rules.note_settle(self.began.elapsed(), generation);
             }

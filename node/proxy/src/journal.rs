@@ -138,11 +138,6 @@ impl Journal {
         self.queue.lock().revision()
     }
 
-    /// Opens the gap that a settle without a receipt would open.
-    pub(super) fn note_missing_receipts(&self) {
-        self.settle(None, None, || {});
-    }
-
     /// Opens the gap that makes the current cluster read the receipts of a fenced one. Call it before [`Self::settle`].
     pub(super) fn note_fenced_settle(&self) {
         self.change(|queue| queue.extend_gap(Kind::FencedSettle));

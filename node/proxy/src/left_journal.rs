@@ -14,7 +14,7 @@ pub(super) fn has_journal(state_dir: &Path) -> bool {
 
 /// Returns a warning if the proxy in `base` had a journal before it got `unit_dir` as its state directory.
 ///
-/// It is an error while the journal can still be moved, except for a hand-written configuration, which 0.7.0 accepted.
+/// It is an error while the journal can still be moved, except for a hand-written configuration.
 pub(super) fn check(base: &Path, unit_dir: &Path, errors: &mut Vec<Problem>) -> Option<Problem> {
     let former = base.join("firewall");
     let real = |dir: &Path| fs::canonicalize(dir.join("journal")).ok();

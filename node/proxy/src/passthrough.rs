@@ -25,7 +25,7 @@ use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResp
 use mux_raft_io::{ChannelError, InboundConnectionInfo};
 use muxd_front_node::{
     ALONE, CAP_REPORT, END_CALL, FEWER_EVENTS, Generation, LOG_INDEX, LndListener, NO_CLUSTER, OTHERS, PROXY,
-    REFUSED, Refusal,
+    REFUSED, Refusal, handshake,
 };
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -292,6 +292,7 @@ pub(super) fn router(
             && matches!(*slot_status.borrow(), InterceptorSlotStatus::Refused(_));
         let kind = if is_refused { HeaderValue::from_static(REFUSED) } else { kind.clone() };
         answer.headers_mut().insert(PROXY, kind);
+        handshake::announce(answer.headers_mut());
         std::future::ready(answer)
     };
     let router = if side == ListenerKind::Cluster { router.route(SIT, post(replica_stream)) } else { router };

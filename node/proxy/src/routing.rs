@@ -68,8 +68,7 @@ pub(super) enum ClientRole {
     /// A replica on the proxy's own `SeatService.Sit` RPC. `claim` is the Raft log index at which it became the link
     /// owner, or 0 if it is not the owner.
     Replica { claim: u64 },
-    /// A client that calls LND's `HtlcInterceptor` on the cluster's listener, such as an older replica. As with LND,
-    /// there can be only one.
+    /// A client that calls LND's `HtlcInterceptor` on the cluster's listener. As with LND, there can be only one.
     Exclusive,
     /// The interceptor at this index in the configuration.
     Interceptor(usize),

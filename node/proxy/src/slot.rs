@@ -79,7 +79,6 @@ enum SlotTaskEvent {
     Claimed {
         client: ClientId,
         at: LogIndex,
-        writes_receipts: bool,
     },
     Left(ClientId),
     Firewall(FirewallCall),
@@ -275,8 +274,8 @@ impl ResponseSender {
     }
 
     /// Reports the Raft log index at which this replica became the link owner.
-    pub(super) async fn claim(&self, at: LogIndex, writes_receipts: bool) {
-        let _ = self.events.send(SlotTaskEvent::Claimed { client: self.id, at, writes_receipts }).await;
+    pub(super) async fn claim(&self, at: LogIndex) {
+        let _ = self.events.send(SlotTaskEvent::Claimed { client: self.id, at }).await;
     }
 }
 

@@ -33,7 +33,7 @@ mod message {
     pub(super) const COLD: u8 = b'c';
     /// Sent by a proxy that the service manager has restarted, to ask an orphan (see [`ORPHANED`]) to exit.
     pub(super) const STEP_DOWN: u8 = b's';
-    /// Sent by a standby that is able to kill the active process. Versions before 0.9.0 ignore it.
+    /// Sent by a standby that is able to kill the active process.
     pub(super) const PROBE: u8 = b'p';
     /// The answer to [`PROBE`], after a round trip through the slot task.
     pub(super) const ALIVE: u8 = b'a';

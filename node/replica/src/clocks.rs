@@ -124,10 +124,7 @@ impl FrontNodeClocks {
     /// Returns the aliases of the nodes that tell at most the time of their last block.
     pub fn without_clock(&self) -> Vec<String> {
         let known = self.known.lock();
-        let nodes = known
-            .nodes
-            .values()
-            .filter(|node| matches!(node.reading, Some(Reading::Block { .. } | Reading::Timeless)));
+        let nodes = known.nodes.values().filter(|node| matches!(node.reading, Some(Reading::Block { .. })));
         nodes.map(|node| node.alias.clone()).collect()
     }
 
@@ -159,8 +156,7 @@ impl FrontNodeClocks {
         let (now, wall_ms, origin_ms) = (self.clock.monotonic(), self.clock.wall_ms(), self.wall_origin_ms());
         let mut known = self.known.lock();
         let nodes = front_nodes.max(known.nodes.len());
-        let readings = known.nodes.values().filter_map(|node| node.reading).collect();
-        let readings = reading::counted(readings, nodes, wall_ms);
+        let readings: Vec<_> = known.nodes.values().filter_map(|node| node.reading).collect();
         known.has_reading_since = known.has_reading_since.or(Some(now)).filter(|_| !readings.is_empty());
         let has_waited = known.has_reading_since.is_some_and(|since| now >= since + MAJORITY_WAIT);
         let outside = if has_waited || 2 * readings.len() > nodes {
@@ -190,7 +186,6 @@ impl FrontNodeClocks {
             Some(_) if last.wall_origin_ms.abs_diff(self.wall_origin_ms()) > JUMP_MS => return true,
             Some(reading) if reading.source_at(now).is_some_and(|time| time.confirms(wall_ms)) => READ_EVERY,
             Some(Reading::Block { time_ms }) if reading::is_recent_block(time_ms, wall_ms) => READ_EVERY,
-            Some(Reading::Timeless) => READ_EVERY,
             Some(_) => RECHECK_EVERY,
         };
         now >= last.at + interval

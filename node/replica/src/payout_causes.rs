@@ -30,12 +30,11 @@ pub(crate) enum Cause {
     CallerFee,
     BudgetFee,
     Cap,
-    OldProxy,
     Other(FailureReason),
 }
 
-/// The words by which each cause is stored. Released versions read the same log, so never change them.
-const STORED: [(Cause, FailureReason, &str); 13] = [
+/// The words by which each cause is stored. The Raft log keeps them, so never change them.
+const STORED: [(Cause, FailureReason, &str); 12] = [
     (Cause::Unreachable, FailureReason::Refused, "the front node is unreachable"),
     (Cause::ProxyStops, FailureReason::Refused, PROXY_STOPS),
     (Cause::TooSlow, FailureReason::Timeout, "the front node did not answer in time"),
@@ -52,11 +51,6 @@ const STORED: [(Cause, FailureReason, &str); 13] = [
     (Cause::BudgetFee, FailureReason::NoRoute, "no route was found within the budget's fee limit"),
     (Cause::Cap, FailureReason::Refused, "sending.payment_max_sat"),
     (Cause::Cap, FailureReason::Refused, "sending.day_max_sat"),
-    (
-        Cause::OldProxy,
-        FailureReason::Refused,
-        "its proxy has a cap, and is too old to pay without a payment request",
-    ),
 ];
 const PATH: (&str, &str) =
     ("the receiver's blinded path ", " failed: the receiver may be offline or lack liquidity");
@@ -106,7 +100,6 @@ impl Cause {
                 "Wait, or raise the budget with `muxcli app set` or `muxcli budget set`."
             }
             Self::Cap => "Lower the fee limit, wait, or raise the cap in [sending] of the node's proxy.toml.",
-            Self::OldProxy => "Upgrade the node's proxy to 0.10.0 or later.",
             Self::Waited | Self::Restricted => {
                 "Send it again when fewer of this budget's payments are in flight."
             }

@@ -21,79 +21,18 @@ use crate::server::{NodeConfig, TestOverrides};
 use anyhow::bail;
 use mux_raft::archive::DiskArchives;
 use mux_raft::backup::{
-    BackupHeader, ReplayLimit, RestoreError, RestorePlan, RestoredMember, VerifiedBackup, restore_members,
+    BackupHeader, RestoreError, RestorePlan, RestoredMember, VerifiedBackup, restore_members,
 };
 use mux_raft::clock::OffsetClock;
 use mux_raft::store::SledEngine;
 use muxd_front_node::{ClientIdentity, TlsNet};
-use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{Config, Security};
 use muxd_replica::credentials::Keyring;
 use muxd_replica::joined::JoinedNet;
 use payment_list::PaymentList;
-use rand::SeedableRng as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-
-/// Restores a backup into the configured data directory, and returns the next steps for the operator. For `void_open`,
-/// see [`RestorePlan::void_open`].
-///
-/// # Errors
-/// A message with the cause and the fix. Nothing has been changed in that case.
-pub fn restore(
-    config_path: &Path,
-    config: &Config,
-    backup: PathBuf,
-    void_open: bool,
-) -> Result<String, String> {
-    restore_with(config_path, config, &Security::default(), backup, void_open)
-}
-
-/// Restores a backup like [`restore`], with the seed from the source that `security` selects.
-///
-/// # Errors
-/// As for [`restore`].
-pub fn restore_with(
-    config_path: &Path,
-    config: &Config,
-    security: &Security,
-    backup: PathBuf,
-    void_open: bool,
-) -> Result<String, String> {
-    restore_with_copies(config_path, config, security, backup, void_open, &[])
-}
-
-/// Restores a backup like [`restore_with`], and also reads these copies of journals.
-///
-/// # Errors
-/// As for [`restore`].
-pub fn restore_with_copies(
-    config_path: &Path,
-    config: &Config,
-    security: &Security,
-    backup: PathBuf,
-    void_open: bool,
-    copies: &[Box<dyn JournalCopy>],
-) -> Result<String, String> {
-    let request = RestoreRequest {
-        replicas: &[(config_path.to_owned(), config.clone())],
-        security,
-        keyring: config.keyring(Arc::new(ClusterKeys::derive(&security.seed(config)?))),
-        seed_source: &security.seed_source(config),
-        backup: &VerifiedBackup::new(&backup).map_err(|error| error.to_string())?,
-        check_files: None,
-        copies,
-        options: RecoveryOptions {
-            void_open,
-            replay: ReplayLimit::NONE,
-            is_dry_run: false,
-            refuses_running_cluster: false,
-        },
-        overrides: TestOverrides::default(),
-    };
-    request.run().map(|report| report.text).map_err(|error| format!("{error:#}"))
-}
 
 /// Everything that `muxd restore` was given.
 pub struct RestoreRequest<'a> {

@@ -29,5 +29,5 @@ pub use muxd_common::http::HttpServer;
 pub use muxd_common::tls::ApiTls;
 pub use node::{Node, NodeConfig, NodeEnd};
 pub use readiness::{CallClass, Check, Readiness};
-pub use run::{RunError, run, run_with};
+pub use run::{RunError, run};
 pub use settings::replica as replica_config;

@@ -101,7 +101,7 @@ fn a_replica_that_has_run_refuses_an_empty_data_directory_and_names_the_last_one
     run_in(&moved);
 
     // PowerShell copies text as UTF-16.
-    let unused = read(&plan.dir.join("founding-order"));
+    let unused = format!("\u{feff}{}", read(&plan.dir.join("founding-order")));
     std::fs::write(&marker, Vec::from_iter(unused.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
     run_in(&moved);
     std::fs::remove_dir_all(&moved).unwrap();
@@ -216,7 +216,6 @@ fn a_replica_with_a_different_ca_logs_the_mismatch_for_each_peer() {
 }
 
 /// Returns whether the binary `program` contains `text`.
-#[cfg(not(feature = "mutants"))]
 fn has(program: &[u8], text: &str) -> bool {
     let (first, mut rest) = (text.as_bytes()[0], program);
     while let Some(at) = rest.iter().position(|byte| *byte == first) {
@@ -229,7 +228,6 @@ fn has(program: &[u8], text: &str) -> bool {
     false
 }
 
-#[cfg(not(feature = "mutants"))]
 #[test]
 fn the_default_muxd_build_contains_no_mutation_test_code() {
     let program = std::fs::read(env!("CARGO_BIN_EXE_muxd")).unwrap();
@@ -260,7 +258,7 @@ fn muxd_acts_as_muxcli_when_invoked_under_that_name() {
     assert_eq!(help(&muxcli), help(Path::new(env!("CARGO_BIN_EXE_muxcli"))));
 }
 
-/// The format is `muxd 0.6.0 (0123456789ab)`. Scripts rely on the version being the second word.
+/// The format is `muxd 0.11.0 (0123456789ab)`. Scripts rely on the version being the second word.
 #[test]
 fn version_output_has_the_version_and_the_commit_if_built_from_a_checkout() {
     for (name, program) in [("muxd", env!("CARGO_BIN_EXE_muxd")), ("muxcli", env!("CARGO_BIN_EXE_muxcli"))] {

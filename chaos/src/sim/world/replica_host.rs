@@ -519,8 +519,7 @@ impl ReplicaProcess {
         let (config, keys) = (self.fronts.config.clone(), Arc::clone(&self.fronts.keys));
         let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
         let security = self.fronts.security.clone();
-        let node =
-            Node::start_with(config, security, keys, consensus, Arc::new(Readiness::default()), wiring);
+        let node = Node::start(config, security, keys, consensus, Arc::new(Readiness::default()), wiring);
         let node =
             Box::pin(node).await.map_err(|error| format!("cannot start the links and API: {error}"))?;
         let routes = self.sending.map_or_else(|| node.routes(), |sending| sending.wrap_api(node.routes()));

@@ -13,10 +13,7 @@ async fn wait_causes(world: &TestCluster, expected: &[&str]) {
             let value = u8::from(expected.contains(cause));
             page.contains(&format!("\nmux_guarantee_off{{cause=\"{cause}\"}} {value}\n"))
         };
-        ["feature_level", "permission", "force_close_off", "no_proxy", "no_journal"]
-            .iter()
-            .all(has)
-            .then_some(())
+        ["permission", "force_close_off", "no_proxy", "no_journal"].iter().all(has).then_some(())
     })
     .await;
 }
@@ -84,18 +81,15 @@ async fn status_reports_a_macaroon_without_close_permission_and_a_stopped_replic
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_reports_a_low_feature_level_a_missing_proxy_and_a_disabled_force_close() {
+async fn status_reports_a_missing_proxy_and_a_disabled_force_close() {
     let world = TestCluster::start(|options| {
         options.replicas = 1;
-        options.start_as.feature_level_max = Some(6);
         options.settings.push(("links.rescue".into(), "false".into()));
     })
     .await;
-    wait_causes(&world, &["feature_level", "force_close_off", "no_proxy"]).await;
+    wait_causes(&world, &["force_close_off", "no_proxy"]).await;
     let (status, warnings) = (world.cli(0, &["status"]).await, hold_warnings(&world).await);
-    for text in
-        ["take back the payment of an accepted hold invoice", "links.rescue = true", "no receipt journal"]
-    {
+    for text in ["links.rescue = true", "no receipt journal"] {
         assert!(status.contains(text) && warnings.contains(text), "{text}: {status} {warnings}");
     }
     assert!(status.contains("at alice, bob, because a replica connects to LND without a proxy"), "{status}");

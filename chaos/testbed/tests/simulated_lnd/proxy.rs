@@ -25,7 +25,7 @@ use mux_proto::routerrpc::{
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_testbed::cluster::fetch;
 use mux_testbed::lndsim::{Config, RunningNode, Server};
-use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, Refusal, VerifiedNodes};
+use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, Refusal, VerifiedNodes, handshake};
 use muxd_proxy::{Proxy, ProxyConfig};
 use muxd_replica::NodeWiring;
 use std::net::SocketAddr;
@@ -164,7 +164,9 @@ struct ReplicaStream {
 impl ReplicaStream {
     async fn open(channel: AuthenticatedChannel) -> Self {
         let (requests, queued) = mpsc::channel(64);
-        let call = SeatServiceClient::new(channel).sit(ReceiverStream::new(queued)).await;
+        let mut request = tonic::Request::new(ReceiverStream::new(queued));
+        handshake::announce(request.metadata_mut().as_mut());
+        let call = SeatServiceClient::new(channel).sit(request).await;
         Self { requests, responses: call.unwrap().into_inner() }
     }
 
@@ -329,6 +331,39 @@ async fn the_proxy_refuses_only_replicas_if_lnd_stores_no_resolutions() {
     };
     assert!(ready_page.contains("--store-final-htlc-resolutions"), "{ready_page}");
     assert_eq!(node.state().streams_accepted, 1, "the proxy kept its stream");
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn an_outdated_replica_is_refused_and_its_held_htlc_waits_for_the_upgrade() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let proxy = start(&node).await;
+    let mut replica = ReplicaStream::open(connect_to(&proxy, &node, 0).await).await;
+    replica.hear().await.unwrap();
+    control(&node).await.add_htlc(virtual_htlc(1, 800)).await.unwrap();
+    replica.next_htlc().await;
+    drop(replica);
+    for (header, value, is_accepted) in [
+        ("mux-level", "13", false),
+        ("other", "1", false),
+        // Version 0.10.0 announces no level.
+        ("mux-generation", "abababababababab-0-0", true),
+    ] {
+        let (requests, queued) = mpsc::channel(64);
+        let mut request = tonic::Request::new(ReceiverStream::new(queued));
+        request.metadata_mut().insert(header, value.parse().unwrap());
+        let response = SeatServiceClient::new(connect_to(&proxy, &node, 0).await).sit(request).await;
+        if is_accepted {
+            let mut replica = ReplicaStream { requests, responses: response.unwrap().into_inner() };
+            replica.hear().await.unwrap();
+            let held = replica.next_htlc().await;
+            replica.settle(&held, 1).await;
+            wait(&node, |state| state.last_outcome_seq == 1).await;
+        } else {
+            let refusal = response.unwrap_err();
+            assert!(refusal.message().contains("the replica is older than version"), "{refusal}");
+        }
+    }
     proxy.stop().await;
 }
 

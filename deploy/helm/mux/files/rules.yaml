@@ -6,7 +6,6 @@
 # A proxy's label `mux_cluster` names its cluster as NAMESPACE/JOB. Without it, the proxy and the replicas may both report a fault.
 # The `instance` label names a replica. Rules map a `peer` id to it through mux_replica_info, and keep the id if that is missing.
 # What an `isolated` replica reports about the cluster counts only if no replica has a quorum.
-# A clause with `mux_ready unless mux_alarm_checks_total` applies only while a replica runs a version before 0.9.0.
 groups:
   - name: mux
     rules:
@@ -29,8 +28,7 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxReplicaMissing",isolated=""}
           or mux_alarm_active{name="MuxReplicaMissing"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or sum by (job, namespace) (mux_ready) < (max by (job, namespace) (mux_raft_members)
-          or 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries)))
+          or sum by (job, namespace) (mux_ready) < max by (job, namespace) (mux_raft_members)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -53,10 +51,6 @@ groups:
           or mux_alarm_active{name="MuxStateDiffers"} unless on (job, namespace) mux_raft_has_quorum == 1)
           * on (job, namespace, peer) group_left (instance) (topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
           or on (job, namespace, peer) group by (job, namespace, peer) (mux_alarm_active{name="MuxStateDiffers"}))
-          or ((max by (job, namespace, peer) (mux_state_differs) > 0)
-          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
-          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_state_differs) > 0))
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the state of replica {{ or $labels.instance $labels.peer }} has diverged, and the leader ordered it to stop"
@@ -74,7 +68,7 @@ groups:
 
       - alert: MuxChecksStopped
         expr: |
-          group by (job, namespace, instance) (mux_build_info{version!~"0[.][0-8][.].*"})
+          group by (job, namespace, instance) (mux_build_info)
           unless on (job, namespace, instance) changes(mux_alarm_checks_total[5m]) > 0
         for: 5m
         labels: {severity: warning}
@@ -112,9 +106,6 @@ groups:
         expr: |
           max by (job, namespace, zone) (mux_alarm_active{name="MuxZoneMajority",isolated=""}
           or mux_alarm_active{name="MuxZoneMajority"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace, zone) (mux_zone_voters
-          > on (job, namespace, instance) group_left () (mux_raft_voters > 1 and mux_raft_has_quorum == 1) / 2))
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -125,8 +116,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxVersionsDiffer",isolated=""}
           or mux_alarm_active{name="MuxVersionsDiffer"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (count by (job, namespace) (count by (job, namespace, version) (mux_build_info)) > 1)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 4h
         labels: {severity: warning}
         annotations:
@@ -180,10 +169,6 @@ groups:
           or mux_alarm_active{name="MuxClockWrong"} unless on (job, namespace) mux_raft_has_quorum == 1)
           * on (job, namespace, peer) group_left (instance) (topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
           or on (job, namespace, peer) group by (job, namespace, peer) (mux_alarm_active{name="MuxClockWrong"}))
-          or ((max by (job, namespace, peer) (mux_raft_clock_differs) > 0)
-          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
-          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_raft_clock_differs) > 0))
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -205,8 +190,6 @@ groups:
           max by (job, namespace, certificate) (mux_alarm_active{name="MuxCertificateEnds",isolated=""}
           or mux_alarm_active{name="MuxCertificateEnds"} unless on (job, namespace) mux_raft_has_quorum == 1)
           or min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) < time()
-          or (min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) - time() < 14 * 86400)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -228,8 +211,6 @@ groups:
         expr: |
           max without (name, severity, area, peer) (mux_alarm_active{name="MuxReloadFails"}
           and on (job, namespace, instance, peer) mux_replica_info)
-          or (increase(mux_reload_failures_total[10m]) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} cannot load a new certificate or macaroon"
@@ -278,10 +259,6 @@ groups:
           max without (name, severity, area, peer) (mux_alarm_active{name="MuxRoomEnds"}
           and on (job, namespace, instance, peer) mux_replica_info)
           or label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")
-          or (label_replace(mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
-          "what", "disk", "", "")
-          or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", ""))
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -294,10 +271,7 @@ groups:
           kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400,
           "mux_cluster", "$1", "cronjob", "(.+?)(-mux)?-backup"), "mux_cluster", "/", "namespace", "mux_cluster"))
           or on (mux_cluster) label_join(max by (job, namespace) (mux_alarm_active{name="MuxBackupOld",isolated=""}
-          or mux_alarm_active{name="MuxBackupOld"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
-          and on (job) mux_ready{namespace=""} offset 1d)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total),
+          or mux_alarm_active{name="MuxBackupOld"} unless on (job, namespace) mux_raft_has_quorum == 1),
           "mux_cluster", "/", "namespace", "job"))
         for: 15m
         labels: {severity: warning}
@@ -309,8 +283,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxRestoreIncomplete",isolated=""}
           or mux_alarm_active{name="MuxRestoreIncomplete"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace) (mux_restore_gaps) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -334,8 +306,6 @@ groups:
           or max by (job, namespace, node) (max_over_time(mux_lnd_stream_up[30s])) == 0
           and on (job, namespace) max by (job, namespace) (mux_raft_has_quorum) == 0
           unless on (job, namespace, node) mux_front_node_removed == 1
-          or (max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10 unless on (job, namespace, node) mux_front_node_removed == 1)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: no replica holds the interceptor stream of LND {{ $labels.node }}, so it fails every new HTLC"
@@ -345,8 +315,6 @@ groups:
         expr: |
           max by (job, namespace, node) (mux_alarm_active{name="MuxFrontNodeUnused",isolated=""}
           or mux_alarm_active{name="MuxFrontNodeUnused"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace, node) (mux_front_node_healthy) == 0 unless on (job, namespace, node) mux_front_node_removed == 1)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -520,10 +488,8 @@ groups:
 
       - alert: MuxGuaranteeOff
         expr: |
-          max by (job, namespace, cause) (mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint",cause!="level_hold",isolated=""}
-          or mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint",cause!="level_hold"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy",cause!="level_hold"}) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
+          max by (job, namespace, cause) (mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint",isolated=""}
+          or mux_alarm_active{name="MuxGuaranteeOff",cause!="no_proxy",cause!="unfenced_endpoint"} unless on (job, namespace) mux_raft_has_quorum == 1)
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -544,12 +510,6 @@ groups:
         expr: |
           max by (job, namespace, when) (mux_alarm_active{name="MuxReceivableLow",isolated=""}
           or mux_alarm_active{name="MuxReceivableLow"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (label_replace(max by (job, namespace) (mux_receivable_msat) / 1000 < 100000, "when", "now", "", "")
-          and on (job, namespace) max by (job, namespace) (mux_front_node_healthy) == 1
-          or on (job, namespace)
-          label_replace(max by (job, namespace) (mux_receivable_after_loss_msat) / 1000 < 100000, "when", "after losing one front node", "", "")
-          and on (job, namespace) sum by (job, namespace) (max by (job, namespace, node) (mux_front_node_healthy)) > 1)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -570,8 +530,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxOfferUnreachable",isolated=""}
           or mux_alarm_active{name="MuxOfferUnreachable"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (min by (job, namespace) (mux_offers_active{working_paths="none"} and on (job, namespace, instance) mux_raft_has_quorum == 1) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -582,10 +540,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxOfferSinglePath",isolated=""}
           or mux_alarm_active{name="MuxOfferSinglePath"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace) (mux_offers_active{working_paths="one"}) > 0
-          and min by (job, namespace) (sum without (working_paths) (mux_offers_active{working_paths!="several"})
-          and on (job, namespace, instance) mux_raft_has_quorum == 1) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -607,10 +561,6 @@ groups:
           max by (job, namespace, alarm, node) (mux_alarm_active{name="MuxMoneyAtStake",alarm!="in_doubt",isolated=""}
           or mux_alarm_active{name="MuxMoneyAtStake",alarm!="in_doubt"} unless on (job, namespace) mux_raft_has_quorum == 1)
           or sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
-          or (label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
-          or label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
-          or label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", ""))
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: funds are at risk and a payment needs an operator ({{ $labels.alarm }} {{ $labels.node }})"
@@ -620,8 +570,6 @@ groups:
         expr: |
           max by (job, namespace, node) (mux_alarm_active{name="MuxPaymentNearDeadline",isolated=""}
           or mux_alarm_active{name="MuxPaymentNearDeadline"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -642,8 +590,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxPaymentInDoubt",isolated=""}
           or mux_alarm_active{name="MuxPaymentInDoubt"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace) (mux_outgoing_payments_in_doubt) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -654,8 +600,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxNodeCannotPay",isolated=""}
           or mux_alarm_active{name="MuxNodeCannotPay"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace) (mux_outgoing_stalled_nodes) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -666,8 +610,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxPaymentStuck",isolated=""}
           or mux_alarm_active{name="MuxPaymentStuck"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -678,8 +620,6 @@ groups:
         expr: |
           max by (job, namespace) (mux_alarm_active{name="MuxSendingNeedsReconciliation",isolated=""}
           or mux_alarm_active{name="MuxSendingNeedsReconciliation"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace) (mux_outgoing_needs_reconciliation) > 0)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -690,8 +630,6 @@ groups:
         expr: |
           max by (job, namespace, root_key) (mux_alarm_active{name="MuxBudgetNearlyUsed",isolated=""}
           or mux_alarm_active{name="MuxBudgetNearlyUsed"} unless on (job, namespace) mux_raft_has_quorum == 1)
-          or (max by (job, namespace, root_key) (mux_budget_used_msat / (mux_budget_day_max_msat > 0)) > 0.9)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -703,8 +641,6 @@ groups:
           max by (job, namespace) (mux_alarm_active{name="MuxWebhookFails",cause="undelivered",isolated=""}
           or mux_alarm_active{name="MuxWebhookFails",cause="undelivered"} unless on (job, namespace) mux_raft_has_quorum == 1)
           or sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0
-          or (max by (job, namespace) (max_over_time(mux_webhook_oldest_undelivered_seconds[2m])) > 600)
-          and on (job, namespace) (mux_ready unless mux_alarm_checks_total)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: a webhook event has been undelivered for 10 minutes, or became a dead letter"

@@ -64,9 +64,6 @@ pub(super) async fn pass_on(context: &Context, id: ReplicaId, call: Call) -> Res
     match timeout(RELAY_TIMEOUT, context.consensus.relay(id, call)).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(status),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            Err(Status::failed_precondition("the replica runs an older version: upgrade it"))
-        }
         Ok(Err(status)) => {
             Err(Status::aborted(format!("unreachable from replica {own}: {}", status.message())))
         }

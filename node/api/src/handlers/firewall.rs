@@ -173,7 +173,7 @@ pub(super) async fn proxy_status(
     }
 }
 
-/// Adds the state, which a proxy before version 0.8.0 omits, and a warning if its rules are older than `revision`.
+/// Adds the state, and a warning if the proxy's rules are older than `revision`.
 fn completed(mut status: proto::FirewallStatus, revision: u64) -> proto::FirewallStatus {
     status.state = text::state_name(status.enforcing).into();
     if status.revision < revision {
@@ -202,10 +202,7 @@ fn proxy_of(view: &FrontNodeView) -> Result<&LndClient, ApiError> {
 }
 
 fn failed(view: &FrontNodeView, error: &LndError) -> ApiError {
-    ApiError::Unavailable(format!(
-        "the call to the proxy of {} failed (it needs version 0.7.0 or later): {error}",
-        view.alias
-    ))
+    ApiError::Unavailable(format!("the call to the proxy of {} failed: {error}", view.alias))
 }
 
 /// Describes an update for the audit log.

@@ -1,21 +1,18 @@
-//! The guarantees that do not hold because of the feature level, the configuration, a macaroon, a node's version or an
+//! The guarantees that do not hold because of the configuration, a macaroon, a node's version or an
 //! unfinished rotation of the credential key.
 //!
 //! Each replica checks its own links. The console and `muxcli status` collect the results of all replicas as alarms.
 
-use super::alarms::areas::guarantees::{FINALISE, GUARANTEE_OFF};
+use super::alarms::areas::guarantees::GUARANTEE_OFF;
 use super::alarms::{Finding, Label};
 use super::context::Context;
 use mux_raft::machine::command::COMMAND_FORMAT;
-use mux_raft::machine::level;
 use mux_raft::types::ReplicaId;
 use muxd_front_node::NodeKind;
 use muxd_replica::link::{FenceView, JournalView, Links, ProtectionGaps};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    FeatureLevel,
-    LevelHold,
     Permission,
     ForceCloseOff,
     NoProxy,
@@ -26,9 +23,7 @@ enum Cause {
 }
 
 /// Each cause with its metric label.
-const CAUSES: [(Cause, &str); 9] = [
-    (Cause::LevelHold, "level_hold"),
-    (Cause::FeatureLevel, "feature_level"),
+const CAUSES: [(Cause, &str); 7] = [
     (Cause::Permission, "permission"),
     (Cause::ForceCloseOff, "force_close_off"),
     (Cause::NoProxy, "no_proxy"),
@@ -54,10 +49,8 @@ struct NodeSetup {
     lacks_proxy: bool,
     /// Whether there is a proxy without a journal. A set-up without proxies is supported, and must not fire the alert.
     lacks_journal: bool,
-    /// Whether there is a proxy whose fence is missing or not stored.
+    /// Whether there is a proxy whose fence is not stored.
     lacks_fence: bool,
-    /// Whether there is a proxy with a journal that keeps no decisions.
-    has_old_proxy: bool,
     proxy_cannot_close: bool,
     /// Whether the node is enabled, and runs an unsupported release.
     is_too_old: bool,
@@ -77,22 +70,14 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 13] = [
+const NODE_RULES: [NodeRule; 11] = [
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
         is_off: |node| node.lacks_clock,
         summary: "{nodes} cannot tell the time. Unless another front node does, wrong clocks on the \
                   replicas can move the cluster's time.",
-        remedy: "Upgrade the proxy of Core Lightning to 0.9.0 or later, or run LND with macaroons.",
-    },
-    NodeRule {
-        cause: Cause::NodeVersion,
-        affects_hold_invoices: false,
-        is_off: |node| node.protection.lacks_block_time,
-        summary: "The plugin or proxy at {nodes} cannot read the time of a block. If the node's chain backend is behind, the \
-                  cluster can reveal the preimage for an expired HTLC.",
-        remedy: "Upgrade the proxy and mux-cln-plugin to 0.8.0 or later, and restart lightningd.",
+        remedy: "Run LND with macaroons.",
     },
     NodeRule {
         cause: Cause::NodeVersion,
@@ -164,14 +149,7 @@ const NODE_RULES: [NodeRule; 13] = [
         summary: "There is no receipt journal at {nodes}, so a restore loses the payments that were received or held \
                   there after the backup. Nor can the proxy show that the replicas' data was rolled back, or finish a decided \
                   settle by itself.",
-        remedy: "Upgrade the proxy to 0.8.0 or later, and set journal.enabled = true in its configuration.",
-    },
-    NodeRule {
-        cause: Cause::NodeVersion,
-        affects_hold_invoices: true,
-        is_off: |node| node.has_old_proxy,
-        summary: "The proxy at {nodes} cannot finish a decided settle by itself, so the peer can get it back if no replica runs.",
-        remedy: "Upgrade the proxy to 0.10.0 or later, and run `muxd setup` on the node's machine again.",
+        remedy: "Set journal.enabled = true in the proxy's configuration.",
     },
     NodeRule {
         cause: Cause::Permission,
@@ -186,9 +164,8 @@ const NODE_RULES: [NodeRule; 13] = [
         cause: Cause::NoFence,
         affects_hold_invoices: false,
         is_off: |node| node.lacks_fence,
-        summary: "The proxy at {nodes} has no durable fence, so the old cluster could use the node again after a restore. A \
-                  proxy before 0.9.0 also keeps no copy of the Raft log, so it may not show that the replicas' data was rolled back.",
-        remedy: "Upgrade the proxy to 0.9.0 or later, and give it a writable state directory.",
+        summary: "The proxy at {nodes} has no durable fence, so the old cluster could use the node again after a restore.",
+        remedy: "Give the proxy a writable state directory.",
     },
 ];
 
@@ -208,31 +185,6 @@ fn of_nodes(replica: ReplicaId, nodes: &[NodeSetup]) -> impl Iterator<Item = Dis
     })
 }
 
-/// Returns the most serious consequence of a low feature level.
-fn of_level(current: u16) -> Option<DisabledGuarantee> {
-    let consequence = if current < level::COMMITMENTS {
-        "a payer can take back the payment of an accepted hold invoice by force-closing"
-    } else if current < level::VERIFIED_CHANNELS {
-        "a hold invoice can be paid through a channel whose HTLCs LND may lose"
-    } else if current < level::ON_CHAIN_PARTS {
-        "a junk part can make a customer's payment fail"
-    } else if current < level::SHARES {
-        "full disks or wrong clocks can harm the whole cluster, one application can use up what the others need, and \
-         a fee estimate can send probes"
-    } else if current < level::HEADS {
-        "it may not notice that its data was rolled back if it has run on since, a late settle may have only 6 blocks to \
-         reach its node, and an unexplained HTLC after a restore affects every earlier invoice"
-    } else {
-        return None;
-    };
-    Some(DisabledGuarantee {
-        cause: Cause::FeatureLevel,
-        affects_hold_invoices: current < level::VERIFIED_CHANNELS,
-        summary: format!("The cluster is at feature level {current}, so {consequence}."),
-        remedy: "Upgrade every replica, and start or remove those that are unreachable. The level then rises by itself.",
-    })
-}
-
 impl Context {
     fn disabled_guarantees(&self) -> Vec<DisabledGuarantee> {
         let views = self.running_links.get().map(Links::views).unwrap_or_default();
@@ -241,24 +193,16 @@ impl Context {
             let is_cln = view.kind? == NodeKind::Cln;
             // Core Lightning always has a proxy, and closes channels by itself.
             let lacks_proxy = !is_cln && view.client.is_some_and(|client| !client.is_shared());
-            let of_cln =
-                ProtectionGaps { lacks_block_time: view.protection.lacks_block_time, ..Default::default() };
-            let protection = if is_cln { of_cln } else { view.protection };
+            let protection = if is_cln { ProtectionGaps::default() } else { view.protection };
             let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
             let lacks_clock = without_clock.contains(&view.alias);
-            let lacks_fence = match &view.fence {
-                FenceView::Unknown => false,
-                FenceView::Absent => !lacks_proxy,
-                FenceView::Present(status) => !status.save_error.is_empty(),
-            };
             let fence = if let FenceView::Present(status) = &view.fence { Some(status) } else { None };
             let policy = self.read_cluster(|state| state.front_node(&view.node).map(|front| front.policy));
             Some(NodeSetup {
                 alias: view.alias,
                 lacks_proxy,
                 lacks_journal,
-                lacks_fence,
-                has_old_proxy: fence.is_some_and(|status| status.log.is_some() && !status.keeps_decisions),
+                lacks_fence: fence.is_some_and(|status| !status.save_error.is_empty()),
                 is_too_old: view.release.is_some_and(|release| !release.is_supported())
                     && self.read_cluster(|state| {
                         state.active_front_nodes().any(|front| front.node == view.node)
@@ -271,42 +215,21 @@ impl Context {
         });
         let mut nodes: Vec<_> = setups.collect();
         nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
-        // A replica that has applied nothing does not know the cluster's level.
-        let current = self.read_cluster(|state| (state.applied().index > 0).then(|| state.feature_level()));
+        // A replica that has applied nothing does not know the cluster's key.
+        let has_state = self.read_cluster(|state| state.applied().index > 0);
         let replica = self.consensus.status().borrow().id;
-        let rotation = current.and_then(|_| self.unfinished_rotation()).map(|(summary, remedy)| {
+        let rotation = has_state.then(|| self.unfinished_rotation()).flatten().map(|(summary, remedy)| {
             DisabledGuarantee { cause: Cause::KeyRotation, affects_hold_invoices: false, summary, remedy }
         });
-        let held = |off: DisabledGuarantee| match self.level_holders().is_empty() {
-            true => off,
-            false => DisabledGuarantee { cause: Cause::LevelHold, remedy: FINALISE, ..off },
-        };
-        current
-            .and_then(of_level)
-            .map(held)
-            .into_iter()
-            .chain(of_nodes(replica, &nodes))
-            .chain(rotation)
-            .collect()
+        of_nodes(replica, &nodes).chain(rotation).collect()
     }
 
     pub(super) fn guarantee_findings(&self) -> Vec<Finding> {
         let raise = |off: DisabledGuarantee| {
             let label = CAUSES.iter().find(|(cause, _)| *cause == off.cause).map_or("", |(_, label)| *label);
-            let is_rising =
-                matches!(off.cause, Cause::FeatureLevel | Cause::LevelHold) && self.may_level_rise();
-            GUARANTEE_OFF.raise(off.summary).about(Label::Cause, label).remedy(off.remedy).expected(is_rising)
+            GUARANTEE_OFF.raise(off.summary).about(Label::Cause, label).remedy(off.remedy)
         };
         self.disabled_guarantees().into_iter().map(raise).collect()
-    }
-
-    /// Returns whether a member may support a higher level, as in an upgrade, or while a new replica applies the log.
-    fn may_level_rise(&self) -> bool {
-        let current = self.read_cluster(|state| state.feature_level());
-        let members = self.consensus.status().borrow().members.clone();
-        members
-            .into_values()
-            .any(|member| member.program.is_none_or(|program| program.feature_level_max > current))
     }
 
     /// Returns the members whose hold keeps the feature level from rising.
@@ -335,14 +258,6 @@ impl Context {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn hold_invoice_guarantees_need_level_8_and_the_other_guarantees_level_14() {
-        let affects = |level| of_level(level).map(|off| off.affects_hold_invoices);
-        assert_eq!([1, 6, 7].map(affects), [Some(true); 3]);
-        assert_eq!([8, 9, 13].map(affects), [Some(false); 3]);
-        assert_eq!(affects(14), None);
-    }
 
     #[test]
     fn unreadable_channel_policies_are_reported_only_if_the_hint_has_a_fee() {

@@ -39,7 +39,7 @@ pub(super) async fn list(
     Ok(refusals)
 }
 
-/// Returns the refusals for an invoice's timeline, oldest first. Replicas before version 0.10.0 report them too.
+/// Returns the refusals for an invoice's timeline, oldest first.
 pub(super) async fn of_invoice(context: &Context, hash: PaymentHash) -> Result<Vec<TimelineEntry>, ApiError> {
     let Some(since_ms) = visible_since(context, [hash].into()).await?.remove(&hash) else {
         return Ok(Vec::new());

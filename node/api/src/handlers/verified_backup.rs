@@ -28,7 +28,7 @@ pub(super) async fn confirm_backup(context: &Arc<Context>, request: &ConfirmBack
     if is_own && context.verified_backup_ms.fetch_max(time_ms, Ordering::Relaxed) == 0 {
         task::spawn(context.stop().run_until_cancelled_owned(update_journals(Arc::clone(context))));
     }
-    // A client before 0.8.0 names neither the cluster nor the time.
+    // A stored receipt from before 0.8.0 names neither the cluster nor the time.
     if is_own || request.cluster_id.is_empty() {
         context.announce_backup(if is_own { context.calendar().date(time_ms) } else { now_ms }).await;
     }

@@ -18,7 +18,7 @@ use muxd_replica::webhook::{Change, ConnectionPool, Message, Sender, SigningKey,
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 /// The timeout for the DNS lookup when a webhook is registered.
 const LOOK_UP_MAX: Duration = Duration::from_secs(3);
@@ -64,7 +64,8 @@ impl WebhookService for Webhooks {
         }
         let proto::AddWebhookRequest { url, description, paused, payments, .. } = request.into_inner();
         let (url, warnings) = context.validate_url(&url).await?;
-        let command = add_command(NewWebhook { owner, url, description, active: !paused, payments });
+        let new = NewWebhook { owner, url, description, active: !paused, payments };
+        let command = Command::Application(Box::new(ApplicationCommand::AddWebhook(new)));
         let id = match context.submit(command, fresh_request(), deadline).await?.reply {
             Reply::Webhook { id } => id,
             other => return Err(ApiError::unexpected(&other).into()),
@@ -204,7 +205,7 @@ impl Context {
     }
 
     /// Lets the leader make the attempt, because it makes the real deliveries, with its own configuration and network.
-    /// Returns `None` if this replica is the leader, or if the leader is older than version 0.9.0.
+    /// Returns `None` if this replica is the leader, or if there is none.
     async fn test_on_leader(&self, id: u64) -> Result<Option<proto::Attempt>, ApiError> {
         let leader = {
             let status = self.consensus.status();
@@ -282,20 +283,10 @@ async fn attempt_of_leader(
 ) -> Result<Option<proto::Attempt>, ApiError> {
     let why = match timeout(LEADER_TEST_MAX, relayed).await {
         Ok(Ok(response)) => return Ok(response.webhook_attempt),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => return Ok(None),
         Ok(Err(status)) => status.message().to_owned(),
         Err(_) => format!("no response within {} s: check `muxcli status`", LEADER_TEST_MAX.as_secs()),
     };
     Err(ApiError::Unavailable(format!("the leader, replica {leader}: {why}")))
-}
-
-/// Returns the oldest command that can add this webhook.
-fn add_command(new: NewWebhook) -> Command {
-    if new.owner.is_none() && !new.payments {
-        Command::PutWebhook { id: None, url: new.url, description: new.description, active: new.active }
-    } else {
-        Command::Application(Box::new(ApplicationCommand::AddWebhook(new)))
-    }
 }
 
 /// Builds the message of an invoice event. It reads in the scope of the webhook's owner, so that not even an operator
@@ -316,7 +307,7 @@ async fn invoice_message(
         ))
     })?;
     let offers = offers_of(context, scope, &events).await?;
-    Ok(Message::with_offer(&change, offers.get(&change.hash)))
+    Ok(Message::of(&change, offers.get(&change.hash)))
 }
 
 /// Builds the message of an outgoing payment's event, like [`invoice_message`].
@@ -377,16 +368,5 @@ mod tests {
     async fn a_test_fails_as_unavailable_if_the_leader_never_responds() {
         let failed = attempt_of_leader(2, Box::pin(std::future::pending())).await;
         assert!(matches!(failed, Err(ApiError::Unavailable(why)) if why.contains("replica 2: no response")));
-    }
-
-    #[test]
-    fn adding_a_webhook_needs_feature_level_12_only_with_an_owner_or_payment_events() {
-        for (owner, payments, level) in
-            [(None, false, 6), (None, true, 12), (ApplicationId::new(1), false, 12)]
-        {
-            let new =
-                NewWebhook { owner, url: String::new(), description: String::new(), active: true, payments };
-            assert_eq!(add_command(new).level(), level);
-        }
     }
 }

@@ -49,8 +49,7 @@ fn recorded() -> impl Iterator<Item = RecordedLndExchange> {
 }
 
 fn rest() -> Rest {
-    static MADE: LazyLock<Rest> =
-        LazyLock::new(|| Rest::new(services::routes(), Origins::default()).unwrap());
+    static MADE: LazyLock<Rest> = LazyLock::new(|| Rest::new(services::routes(), Origins::default()));
     MADE.clone()
 }
 
@@ -174,7 +173,7 @@ async fn a_subscription_returns_its_headers_before_the_first_event() {
 async fn an_unauthenticated_request_is_refused_without_reading_its_body() {
     let refuse = |_: tonic::Request<()>| Err(tonic::Status::unauthenticated("no macaroon"));
     let service = LightningServer::with_interceptor(services::StubServices, refuse);
-    let rest = Rest::new(Routes::new(service), Origins::default()).unwrap();
+    let rest = Rest::new(Routes::new(service), Origins::default());
     let body = Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
     let (status, headers, answer) = ask(&rest, post("/v1/invoices", body)).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED);
@@ -195,7 +194,7 @@ async fn cross_origin_requests_are_allowed_only_from_configured_origins() {
         let rest_cors = allowed.iter().map(|origin| (*origin).to_owned()).collect();
         let (listen, tls) = ("127.0.0.1:0".parse().unwrap(), std::path::PathBuf::new());
         let api = Api { listen, tls_cert: tls.clone(), tls_key: tls, auth, rest_cors };
-        let rest = Rest::new(services::routes(), Origins::of(&api)).unwrap();
+        let rest = Rest::new(services::routes(), Origins::of(&api));
         let mut request = Request::builder().method(method).uri("/v1/state");
         if let Some(origin) = origin {
             request = request.header("origin", origin);

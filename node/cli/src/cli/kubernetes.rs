@@ -86,7 +86,7 @@ fn advice(dir: Option<&Path>, secret: &str) -> String {
 }
 
 /// Checks the cluster's feature level, if the chart's hook has passed it. The variable looks like a setting so that
-/// versions before 0.10.0, which lack this check, fail on an unknown key. This removes that error from `problems`.
+/// an image without this check fails on an unknown key. This removes that error from `problems`.
 pub(super) fn check_recorded_level(problems: &mut Vec<Problem>) -> anyhow::Result<()> {
     const KEY: &str = "image_must_support_feature_level";
     let variable = format!("MUX__{}", KEY.to_uppercase());

@@ -24,7 +24,6 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use tonic::Code;
 use tonic::metadata::MetadataValue;
 use verifier::StreamVerifier;
 
@@ -108,12 +107,9 @@ fn confirmation(BackupSummary { header, .. }: &BackupSummary) -> ConfirmBackupRe
     ConfirmBackupRequest { log_time_ms: header.log_time_ms, cluster_id: header.cluster_id.to_vec().into() }
 }
 
-/// Reports a stored backup to the replica, for its metrics and the proxies' journals. Older replicas lack the RPC.
+/// Reports a stored backup to the replica, for its metrics and the proxies' journals.
 async fn confirm(client: &Client, backup: ConfirmBackupRequest) -> Result<(), Failure> {
-    match client.cluster().confirm_backup(client.request(backup)).await {
-        Err(status) if status.code() != Code::Unimplemented => Err(Failure::of_read(status)),
-        _ => Ok(()),
-    }
+    client.cluster().confirm_backup(client.request(backup)).await.map(drop).map_err(Failure::of_read)
 }
 
 /// Saves the backup under another name, and renames it once it is verified.
@@ -285,7 +281,6 @@ pub(super) async fn accept(client: &mut Client, as_json: bool) -> Result<String,
 }
 
 pub(super) async fn accept_gaps(client: &Client, as_json: bool) -> Result<String, Failure> {
-    // A replica before 0.8.0 reports no gaps. It would ignore the flag, and abandon the undetermined HTLCs.
     let status =
         client.cluster().get_status(client.request(GetStatusRequest {})).await.map_err(Failure::of_read)?;
     if status.into_inner().restoration.is_none_or(|restored| restored.gaps.is_empty()) {

@@ -6,9 +6,7 @@ use super::failure::{self, Failure};
 use super::gaps;
 use super::output::{note, pairs, print, render, table};
 use clap::Subcommand;
-use mux_proto::mux::v1::{
-    BooksDifference, BooksReport, CheckBooksRequest, GetSendingStatusRequest, ReceiptGap,
-};
+use mux_proto::mux::v1::{BooksDifference, BooksReport, CheckBooksRequest};
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::io::IsTerminal as _;
@@ -43,16 +41,7 @@ pub(super) async fn run(client: &Client, command: BooksCommand, as_json: bool) -
         from_ms: from.map_or(0, |period| period.start.max(1)),
         to_ms: to.map_or(0, |period| period.end.max(1)),
     };
-    let mut report = fetch(client, request).await?;
-    if report.outgoing.is_none() && Box::pin(may_have_sent(client)).await {
-        let cause = "outgoing payments were not compared: the replica is older than version 0.9.0".into();
-        report.gaps.push(ReceiptGap {
-            from_ms: report.from_ms,
-            to_ms: report.to_ms,
-            cause,
-            ..Default::default()
-        });
-    }
+    let report = fetch(client, request).await?;
     let (result, outcome) = if !report.differences.is_empty() {
         let why = "the books differ from the journals or the paying nodes: see \"Check the books\" in \
                    docs/backup-and-restore.md";
@@ -81,11 +70,6 @@ async fn fetch(client: &Client, request: CheckBooksRequest) -> Result<BooksRepor
     Err(Failure::Unavailable("the replica ended the check without a report".into()))
 }
 
-async fn may_have_sent(client: &Client) -> bool {
-    let status = client.sending().get_sending_status(client.request(GetSendingStatusRequest {})).await;
-    !status.is_ok_and(|status| status.get_ref().succeeded == 0 && status.get_ref().nodes.is_empty())
-}
-
 async fn unless_silent<T>(response: impl Future<Output = Result<T, Status>>) -> Result<T, Failure> {
     match tokio::time::timeout(SILENCE_MAX, response).await {
         Ok(Err(status)) if status.code() == Code::ResourceExhausted => {
@@ -101,12 +85,9 @@ fn to_text(report: &BooksReport, result: &str) -> String {
         0 => String::new(),
         count => format!(" ({count} not compared, because their invoices are past their retention)"),
     };
-    let outgoing = match report.outgoing {
-        Some(sent) => {
-            format!("{} ({} msat, and {} msat of fees)", sent.payments, sent.sent_msat, sent.routing_fee_msat)
-        }
-        None => "not compared".to_owned(),
-    };
+    let sent = report.outgoing.unwrap_or_default();
+    let outgoing =
+        format!("{} ({} msat, and {} msat of fees)", sent.payments, sent.sent_msat, sent.routing_fee_msat);
     let mut text = pairs([
         ("Period", format!("{} to {}", format_ms(report.from_ms), format_ms(report.to_ms))),
         ("Payments", format!("{} ({} in flight)", report.payments, report.in_flight)),

@@ -1,6 +1,7 @@
 //! Connects to the first replica that responds, and fails over to the next replica when a call fails.
 
 mod settings;
+mod version_check;
 
 pub(super) use settings::certificate;
 
@@ -165,7 +166,9 @@ impl Client {
         let timeout = target.timeout.map(Duration::from_secs);
         let channel = first(&mut replicas, timeout).await?;
         let ConnectionSettings { certificate_file, macaroon, bakery, .. } = reach;
-        Ok(Self { replicas, channel, certificate_file, macaroon, bakery, timeout })
+        let client = Self { replicas, channel, certificate_file, macaroon, bakery, timeout };
+        Box::pin(client.check_version()).await?;
+        Ok(client)
     }
 
     /// Connects to the next replica that responds.

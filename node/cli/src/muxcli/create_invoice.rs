@@ -9,7 +9,7 @@ use super::qr;
 use lightning_invoice::Bolt11Invoice;
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::add_invoice_request::What;
-use mux_raft::types::{PaymentHash, Preimage};
+use mux_raft::types::Preimage;
 use muxd_common::input::amount::format_amount;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
@@ -22,9 +22,8 @@ pub(super) async fn add(client: &mut Client, args: AddArgs, as_json: bool) -> Re
         request.stateless = true;
         request.idempotency_key = String::new();
     }
-    let hash = preimage.as_ref().map(Preimage::payment_hash);
     request.preimage = preimage.map_or_else(Default::default, |preimage| preimage.0.to_vec().into());
-    let created = create(client, request, hash, "").await?;
+    let created = create(client, request, "").await?;
     show(&created, with_qr, as_json)
 }
 
@@ -48,7 +47,7 @@ pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> 
     request.payment_hash = hash.map_or_else(Default::default, |hash| hash.0.to_vec().into());
     // A retry needs the generated preimage, which only this process knows.
     let retry_args = if is_new { format!(" --preimage {preimage}") } else { String::new() };
-    let mut created = create(client, request, hash, &retry_args).await?;
+    let mut created = create(client, request, &retry_args).await?;
     created.preimage = Some(preimage);
     if !is_new {
         return show(&created, with_qr, as_json);
@@ -93,15 +92,13 @@ struct CreatedInvoice {
     preimage: Option<String>,
 }
 
-/// Creates an invoice, and checks that its payment hash is `hash` if one is given. `retry_args` holds the arguments that a
-/// manual retry needs in addition to `--key`.
+/// Creates an invoice. `retry_args` holds the arguments that a manual retry needs in addition to `--key`.
 async fn create(
     client: &mut Client,
     request: proto::AddInvoiceRequest,
-    hash: Option<PaymentHash>,
     retry_args: &str,
 ) -> Result<CreatedInvoice, Failure> {
-    let (key, has_fallback) = (request.idempotency_key.clone(), !request.fallback_address.is_empty());
+    let key = request.idempotency_key.clone();
     let typed_msat = request.amount_msat;
     let answer = client.call(CallEffect::Idempotent, request, InvoiceApi::add_invoice).await;
     let answer = answer.map_err(|failure| match failure {
@@ -111,19 +108,6 @@ async fn create(
         other => other,
     })?;
     let invoice = answer.payment_request.parse::<Bolt11Invoice>().ok();
-    // Check the invoice, because an older replica silently ignores the requested hash and fallback address.
-    let is_other = hash.is_some_and(|hash| answer.hash != hash.0.as_slice());
-    let lacks_fallback =
-        invoice.as_ref().is_some_and(|invoice| has_fallback && invoice.fallbacks().is_empty());
-    if is_other || lacks_fallback {
-        let payment_request = answer.payment_request;
-        // If the cancellation fails, the invoice expires unpaid, because it is never printed.
-        let _ = cancel(client, proto::CancelInvoiceRequest { payment_request, ..Default::default() }).await;
-        return Err(Failure::Refused(
-            "this replica runs an older version that does not support this kind of invoice: upgrade it first"
-                .into(),
-        ));
-    }
     output::warn(&answer.warnings);
     let amount_msat = invoice.and_then(|invoice| invoice.amount_milli_satoshis()).unwrap_or(typed_msat);
     Ok(CreatedInvoice { answer, amount_msat, preimage: None })

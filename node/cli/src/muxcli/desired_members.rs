@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 /// Default timeout for the call, which may remove several replicas in sequence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -164,21 +163,12 @@ pub(super) async fn run(
     keep_members: bool,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let ids = ids_of(&args.names)?;
+    ids_of(&args.names)?;
     let message =
         WantMembersRequest { names: args.names.clone(), force: args.force, keep_others: keep_members };
     let request = client.request_within(message, client.timeout_or(CALL_TIMEOUT));
-    match client.cluster().want_members(request).await {
-        Ok(answer) => Ok(show(&answer.into_inner(), as_json)),
-        Err(status) if status.code() == Code::Unimplemented => {
-            check_nothing_changes(client, &ids, keep_members).await?;
-            note(
-                "the replicas run an older version that does not record desired members, but the members already match",
-            );
-            Ok(show(&WantMembersResponse::default(), as_json))
-        }
-        Err(status) => Err(Failure::of_write(status)),
-    }
+    let answer = client.cluster().want_members(request).await.map_err(Failure::of_write)?;
+    Ok(show(answer.get_ref(), as_json))
 }
 
 fn ids_of(names: &[String]) -> Result<BTreeSet<ReplicaId>, Failure> {
@@ -189,21 +179,6 @@ fn ids_of(names: &[String]) -> Result<BTreeSet<ReplicaId>, Failure> {
 fn members_of(config: &Path) -> Result<BTreeSet<ReplicaId>, Failure> {
     let examined = Config::examine(config, &[]).map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(examined.config.cluster.initial_members.into_keys().collect())
-}
-
-/// Checks that the current members already match the desired ones, for an older cluster that lacks `WantMembers`.
-async fn check_nothing_changes(
-    client: &Client,
-    ids: &BTreeSet<ReplicaId>,
-    keep_members: bool,
-) -> Result<(), Failure> {
-    let members = member::list(client).await.map_err(Failure::of_read)?.members;
-    let members: BTreeSet<ReplicaId> = members.iter().map(|member| member.id).collect();
-    if ids.is_subset(&members) && (keep_members || members.is_subset(ids)) {
-        return Ok(());
-    }
-    let text = "the replicas run an older version that does not record desired members: upgrade them first, then change the number of replicas";
-    Err(Failure::Refused(text.to_owned()))
 }
 
 fn show(answer: &WantMembersResponse, as_json: bool) -> String {

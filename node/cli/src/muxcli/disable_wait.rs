@@ -31,10 +31,8 @@ struct PendingHtlcs {
 }
 
 impl PendingHtlcs {
-    /// Counts the HTLCs of `node`. The filter is needed because an older replica returns the HTLCs of all front nodes.
-    fn of(node: &NodePubkey, htlcs: &[HtlcInfo]) -> Self {
-        let here =
-            htlcs.iter().filter(|htlc| htlc.front_node[..] == node.0 && !is_unaffected_by_restart(htlc));
+    fn of(htlcs: &[HtlcInfo]) -> Self {
+        let here = htlcs.iter().filter(|htlc| !is_unaffected_by_restart(htlc));
         let (undecided, decided): (Vec<_>, Vec<_>) = here.partition(|htlc| htlc.verdict == "held");
         Self { undecided: undecided.len(), not_final: decided.len() }
     }
@@ -91,7 +89,7 @@ async fn poll(client: &Client, node: &NodePubkey) -> Result<(PendingHtlcs, GetSt
     let htlcs = client.cluster().list_htlcs(request).await?.into_inner().htlcs;
     let request = client.request_within(GetStatusRequest {}, ANSWER_TIMEOUT);
     let status = client.cluster().get_status(request).await?.into_inner();
-    Ok((PendingHtlcs::of(node, &htlcs), status))
+    Ok((PendingHtlcs::of(&htlcs), status))
 }
 
 fn is_transient(status: &Status) -> bool {
@@ -108,23 +106,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unresolved_off_chain_htlcs_of_the_given_node_are_counted_as_pending() {
-        let node = NodePubkey([2; 33]);
-        let htlc = |of: u8, verdict: &str, end: &str, on_chain: bool| HtlcInfo {
-            front_node: vec![of; 33].into(),
+    fn only_unresolved_off_chain_htlcs_are_counted_as_pending() {
+        let htlc = |verdict: &str, end: &str, on_chain: bool| HtlcInfo {
             verdict: verdict.into(),
             r#final: end.into(),
             on_chain,
             ..Default::default()
         };
         let htlcs = [
-            htlc(2, "held", "open", false),
-            htlc(2, "settle", "open", false),
-            htlc(2, "fail: mpp timeout", "open", false),
-            htlc(3, "held", "open", false),
-            htlc(2, "settle", "unconfirmed", false),
-            htlc(2, "settle", "open", true),
+            htlc("held", "open", false),
+            htlc("settle", "open", false),
+            htlc("fail: mpp timeout", "open", false),
+            htlc("settle", "unconfirmed", false),
+            htlc("settle", "open", true),
         ];
-        assert_eq!(PendingHtlcs::of(&node, &htlcs), PendingHtlcs { undecided: 1, not_final: 2 });
+        assert_eq!(PendingHtlcs::of(&htlcs), PendingHtlcs { undecided: 1, not_final: 2 });
     }
 }

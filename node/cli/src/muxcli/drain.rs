@@ -16,9 +16,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(75);
 /// Extra time for the RPC, so that the response to a drain that times out still arrives.
 const RESERVE: Duration = Duration::from_secs(3);
 
-/// The sum of the time limits within which a replica exits after its handover, in every version.
-const EXIT_MAX: Duration = Duration::from_secs(4);
-
 pub(super) async fn run(
     client: &Client,
     target: &ConnectionArgs,
@@ -36,11 +33,6 @@ pub(super) async fn run(
     let request = client.request_within(message, timeout.saturating_add(RESERVE));
     let response = client.cluster().drain(request).await.map_err(Failure::of_write)?;
     let has_stopped = response.metadata().contains_key(REPLICA_STOPPED);
-    if !has_stopped {
-        // Versions before 0.9.0 respond before they close their files. Probing the lock or the ports instead would work
-        // only on the replica's machine, and could fail the start of a replica that a supervisor has restarted.
-        tokio::time::sleep(EXIT_MAX).await;
-    }
     let drained = response.into_inner();
     if as_json {
         return Ok(json(&value!({

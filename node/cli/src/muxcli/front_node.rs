@@ -124,7 +124,7 @@ async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Resu
     if answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
         let privileged = client.budget_admin_request(request)?;
         match client.definitions().add_front_node_as_budget_admin(privileged).await {
-            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => {}
+            Err(status) if status.code() == Code::PermissionDenied => {}
             second => answer = second,
         }
     }

@@ -1,4 +1,4 @@
-//! Formats the headlines of `muxcli status` and `muxcli doctor`. A replica before version 0.9.0 sends none.
+//! Formats the headlines of `muxcli status` and `muxcli doctor`.
 
 use mux_proto::mux::v1::{GetOverviewResponse, Headline};
 use serde_json::{Value, json};

@@ -106,9 +106,6 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
         };
         let page = client.call(CallEffect::Reads, request, InvoiceApi::list_invoices).await?;
         let has_owners = page.invoices.iter().any(|invoice| !invoice.application.is_empty());
-        if args.app.is_some() && !has_owners && !page.invoices.is_empty() {
-            return Err(Failure::Refused("this replica ignores --app: upgrade it to 0.8.0 or later".into()));
-        }
         // The first rows determine the columns.
         if has_owners && !as_json && left == args.limit {
             (listed, with_owners) = (invoice_table(true), true);

@@ -196,7 +196,6 @@ async fn logged_phase(
         response = ask(&with_keys(replicas, &previous)?, None).await;
     }
     response.as_ref().map(phase_of).map_err(|error| match error.code() {
-        Code::Unimplemented => Failure::Refused("a rotation needs feature level 13: upgrade every replica".into()),
         Code::Unauthenticated => Failure::Refused(format!(
             "the cluster refuses the keys in {}: that directory needs the cluster's seed and its current {KEY_FILE}",
             dir.display()

@@ -48,7 +48,7 @@ pub(super) async fn confirm(client: &Client, target: &ConnectionArgs) -> Result<
     Ok(())
 }
 
-/// Returns `None` for a replica that took over a name, but is too old or too far behind to say which.
+/// Returns `None` for a replica that took over a name, but is too far behind to say which.
 fn is_same(cluster: &str, id: u64, has_name: bool, status: &GetStatusResponse) -> Option<bool> {
     let slot = if status.member_slot == 0 { status.replica_id } else { status.member_slot };
     let is_same_id = [slot, status.replica_id].contains(&id);

@@ -23,7 +23,7 @@ pub(super) async fn list(client: &mut Client, as_json: bool) -> Result<String, F
     let mut keys =
         match client.call(CallEffect::Reads, ListRootKeysRequest {}, ApplicationApi::list_root_keys).await {
             Ok(response) => response.root_keys,
-            // The replica is older than 0.8.0, or the macaroon permits only LND's call.
+            // The macaroon permits only LND's call.
             Err(Failure::Refused(_)) => {
                 let text: String = ids.iter().map(|id| format!("{id}\n")).collect();
                 return Ok(render(as_json, &value!({ "root_key_ids": ids }), &text));

@@ -38,16 +38,6 @@ pub(super) async fn run(
             .settings
     };
     let settings = settings.unwrap_or_default();
-    if changes.lnd_settled_at_decision.is_some() && settings.lnd_settled_at_decision.is_none() {
-        return Err(Failure::Refused(
-            "the replica ignored --lnd-settled-at-decision: upgrade all replicas to 0.7.0 or later".into(),
-        ));
-    }
-    if changes.internal_payments.is_some() && settings.internal_payments.is_none() {
-        return Err(Failure::Refused(
-            "the replica ignored --internal-payments: upgrade all replicas to 0.10.0 or later".into(),
-        ));
-    }
     if !as_json {
         return Ok(to_text(&settings, definition.as_ref()));
     }
@@ -62,7 +52,7 @@ pub(super) async fn run(
     Ok(json(&shown))
 }
 
-/// Returns the definition after the changes, or `None` if the replica is too old or the macaroon may not read it.
+/// Returns the definition after the changes, or `None` if the macaroon may not read it.
 async fn change_definition(
     client: &mut Client,
     changes: &SettingsArgs,

@@ -34,7 +34,7 @@ const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 struct ClusterReport(anyhow::Result<GetOverviewResponse>);
 
 impl ClusterReport {
-    /// Never fails, because `status` must also work with an older replica or a narrow macaroon.
+    /// Never fails, because `status` must also work with a narrow macaroon.
     async fn fetch(client: &Client) -> Self {
         let request = client.request(GetOverviewRequest {});
         Self(match timeout(OVERVIEW_TIMEOUT, client.console().get_overview(request)).await {
@@ -215,11 +215,7 @@ fn member_row(member: &Member, report: &ClusterReport) -> Vec<String> {
         (false, false) => "learner",
     };
     let lag = member.lag_entries.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
-    let version = match (member.feature_level_max, member.version.as_str()) {
-        (0, _) => "-",
-        (_, "") => "before 0.2.0",
-        (_, version) => version,
-    };
+    let version = if member.feature_level_max == 0 { "-" } else { &member.version };
     vec![member.id.to_string(), member.address.clone(), role.to_owned(), lag, version.to_owned()]
 }
 

@@ -6,19 +6,12 @@ use super::failure::Failure;
 use super::invoice::{offer_json, state_name};
 use super::output;
 use super::resubscribe::{resubscribing, start_position, stream_failure};
-use mux_proto::mux::v1::{
-    EventKind, InvoiceState, ListInvoicesRequest, SubscribeEventsRequest, SubscribeEventsResponse,
-};
+use mux_proto::mux::v1::{EventKind, InvoiceState, SubscribeEventsRequest, SubscribeEventsResponse};
 use muxd_common::input::amount::format_amount;
 use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
-use std::time::Duration;
-use tokio::time::timeout;
 use tonic::Streaming;
-
-/// Time without events after which the client checks that the replica still has a quorum.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn watch(client: Client, args: &WatchArgs, as_json: bool) -> Result<(), Failure> {
     let hash = args.hash.map_or_else(Default::default, |hash| bytes::Bytes::copy_from_slice(&hash.0));
@@ -27,8 +20,7 @@ pub(super) async fn watch(client: Client, args: &WatchArgs, as_json: bool) -> Re
         from_now: args.after.is_none() && args.hash.is_none(),
         hash,
     };
-    let follow =
-        async |client: &Client, events, request: &mut _| follow(client, events, request, as_json).await;
+    let follow = async |_: &Client, events, request: &mut _| follow(events, request, as_json).await;
     resubscribing(client, request, subscribe, follow).await
 }
 
@@ -39,8 +31,6 @@ async fn subscribe(
 ) -> Result<Streaming<SubscribeEventsResponse>, Failure> {
     let call = client.stream(request.clone());
     let answer = client.invoices().subscribe_events(call).await.map_err(stream_failure)?;
-    // An older replica does not report the start position. Until the first event arrives, a reconnect then subscribes
-    // to new events only.
     if let Some(after) = start_position(&answer).filter(|_| request.from_now) {
         output::note(&format!("muxcli: showing events after sequence number {after}"));
         request.after_sequence = after;
@@ -51,20 +41,15 @@ async fn subscribe(
 
 /// Prints events until the stream ends or the watched invoice reaches a final state.
 async fn follow(
-    client: &Client,
     mut events: Streaming<SubscribeEventsResponse>,
     request: &mut SubscribeEventsRequest,
     as_json: bool,
 ) -> Result<(), Failure> {
     loop {
-        let event = match timeout(SILENCE_MAX, events.message()).await {
-            Ok(event) => event.map_err(stream_failure)?,
-            Err(_) => {
-                check_quorum(client).await?;
-                continue;
-            }
-        };
-        let event = event
+        let event = events
+            .message()
+            .await
+            .map_err(stream_failure)?
             .ok_or_else(|| Failure::Unavailable("the replica closed the invoice event stream".into()))?;
         // Skip duplicates, which can arrive after switching to another replica.
         if event.sequence <= request.after_sequence {
@@ -78,19 +63,6 @@ async fn follow(
         if !has_reader || (!request.hash.is_empty() && is_finished(event.invoice_state())) {
             return Ok(());
         }
-    }
-}
-
-/// Checks that the replica has a quorum. Replicas before 0.7.0 keep the stream open and silent when they lose it.
-async fn check_quorum(client: &Client) -> Result<(), Failure> {
-    if !client.has_several_replicas() {
-        return Ok(());
-    }
-    let request = client.request(ListInvoicesRequest { limit: 1, newest_first: true, ..Default::default() });
-    match client.invoices().list_invoices(request).await.map_err(Failure::of_read) {
-        Err(Failure::Unavailable(why)) => Err(Failure::Unavailable(why)),
-        // Any other response counts as success, such as a permission error for a macaroon that may only subscribe.
-        _ => Ok(()),
     }
 }
 

@@ -136,7 +136,8 @@ pub(super) async fn run(
             update(client, request, "resumed", as_json).await
         }
         WebhookCommand::Remove { id } => {
-            remove(client, id).await?;
+            let request = client.request(RemoveWebhookRequest { id });
+            client.webhooks().remove_webhook(request).await.map_err(Failure::of_write)?;
             Ok(if as_json { json(&value!({ "removed": id })) } else { format!("webhook {id} was removed\n") })
         }
         WebhookCommand::Secret { id } => {
@@ -163,15 +164,10 @@ pub(super) async fn run(
 }
 
 async fn add(client: &Client, wanted: AddWebhookRequest, as_json: bool) -> Result<String, Failure> {
-    let request = client.request(wanted.clone());
+    let request = client.request(wanted);
     let answer = client.webhooks().add_webhook(request).await.map_err(Failure::of_write)?.into_inner();
     warn(&answer.warnings);
     let webhook = answer.webhook.unwrap_or_default();
-    let lacks_owner = !wanted.application.is_empty() && webhook.application.is_empty();
-    if lacks_owner || (wanted.payments && webhook.payments.is_none()) {
-        remove(client, webhook.id).await?;
-        return Err(outdated_replica());
-    }
     let text = format!("webhook {} was added; its signing secret is:\n{}\n", webhook.id, answer.secret);
     let result = value!({ "webhook": to_json(&webhook), "secret": answer.secret });
     let remedy =
@@ -180,31 +176,17 @@ async fn add(client: &Client, wanted: AddWebhookRequest, as_json: bool) -> Resul
     Ok(String::new())
 }
 
-/// The failure for a replica that has ignored fields of a request, because it does not know them.
-fn outdated_replica() -> Failure {
-    Failure::Refused("the replica's version does not support --app or --payments: upgrade it".into())
-}
-
-async fn remove(client: &Client, id: u64) -> Result<(), Failure> {
-    let request = client.request(RemoveWebhookRequest { id });
-    client.webhooks().remove_webhook(request).await.map(drop).map_err(Failure::of_write)
-}
-
 async fn update(
     client: &Client,
     request: UpdateWebhookRequest,
     done: &str,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let wants_payments = request.payments == Some(true);
     let answer =
         client.webhooks().update_webhook(client.request(request)).await.map_err(Failure::of_write)?;
     let answer = answer.into_inner();
     warn(&answer.warnings);
     let webhook = answer.webhook.unwrap_or_default();
-    if wants_payments && webhook.payments.is_none() {
-        return Err(outdated_replica());
-    }
     Ok(if as_json { json(&to_json(&webhook)) } else { format!("webhook {} was {done}\n", webhook.id) })
 }
 

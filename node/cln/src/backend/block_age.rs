@@ -4,7 +4,7 @@
 //! backend is behind would therefore seem current, and the cluster could settle HTLCs that have expired.
 
 use super::session::Session;
-use crate::protocol::{BLOCK_METHOD, NOT_PERMITTED};
+use crate::protocol::BLOCK_METHOD;
 use mux_machine::types::BlockHeight;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -36,30 +36,21 @@ struct RawBlock {
 pub(super) struct BlockTime {
     height: Option<BlockHeight>,
     pub(super) unix_s: u64,
-    /// Whether this is only the time at which the proxy saw the block, because the plugin of 0.7.0 reads no blocks.
-    pub(super) is_estimated: bool,
+    /// Set only in a record from version 0.7.0 of the plugin, whose time is not that of the block. Version 0.10.0 requires
+    /// the field.
+    is_estimated: bool,
 }
 
 impl BlockTime {
-    fn after_reading(
-        self,
-        height: BlockHeight,
-        result: Result<RawBlock, Status>,
-        now_s: u64,
-    ) -> Result<Self, Status> {
-        let height = Some(height);
-        if result.as_ref().is_err_and(|error| error.message().contains(NOT_PERMITTED)) {
-            let latest = if height > self.height { Self { height, unix_s: now_s, ..self } } else { self };
-            return Ok(Self { is_estimated: true, ..latest });
-        }
-        let time = result?.block.and_then(|block| u32::from_str_radix(block.get(TIME_DIGITS)?, 16).ok());
+    fn of(height: BlockHeight, raw: RawBlock) -> Result<Self, Status> {
+        let time = raw.block.and_then(|block| u32::from_str_radix(block.get(TIME_DIGITS)?, 16).ok());
         let time = time.ok_or_else(|| Status::not_found("the chain backend does not have the block"))?;
-        Ok(Self { height, unix_s: time.swap_bytes().into(), is_estimated: false })
+        Ok(Self { height: Some(height), unix_s: time.swap_bytes().into(), is_estimated: false })
     }
 
-    /// Forgets the time of a block above `tip`. An estimate stays, because a new one would be later still.
+    /// Forgets an estimate, and the time of a block above `tip`.
     pub(super) fn up_to(self, tip: BlockHeight) -> Self {
-        if self.height <= Some(tip) || self.is_estimated { self } else { Self::default() }
+        if self.height <= Some(tip) && !self.is_estimated { self } else { Self::default() }
     }
 
     pub(super) const fn is_recent(self, now_s: u64) -> bool {
@@ -81,10 +72,9 @@ impl Session {
         let mut wanted = self.wanted_block.subscribe();
         loop {
             let (height, known) = (*wanted.borrow_and_update(), *self.block_time.borrow());
-            if let Some(height) = height.filter(|_| known.height != height || known.is_estimated) {
+            if let Some(height) = height.filter(|_| known.height != height) {
                 let result = self.plugin.call(BLOCK_METHOD, json!({ "height": height })).await;
-                match known.after_reading(height, result, (self.clock)()) {
-                    Ok(time) if time == known => {}
+                match result.and_then(|raw| BlockTime::of(height, raw)) {
                     Ok(time) => {
                         self.block_time.send_replace(time);
                         self.store().put_block_time(time).await?;
@@ -104,19 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_an_unreadable_block_is_estimated_only_if_the_plugin_is_too_old() {
-        let time = |result| {
-            BlockTime::default().after_reading(0, result, 9).ok().map(|time| (time.unix_s, time.is_estimated))
-        };
-        let block = |block| time(Ok(RawBlock { block }));
-        assert_eq!(block(Some(format!("{}29ab5f49ffff001d", "00".repeat(68)))), Some((1_231_006_505, false)));
-        assert_eq!(
-            [block(None), block(Some("00".into())), time(Err(Status::unavailable("timeout")))],
-            [None; 3]
-        );
-        let refusal = Status::unavailable("the plugin does not permit getrawblockbyheight");
-        assert_eq!(time(Err(refusal.clone())), Some((9, true)));
-        let seen = BlockTime { height: Some(0), unix_s: 1, is_estimated: true };
-        assert_eq!(seen.after_reading(0, Err(refusal), 9).unwrap(), seen);
+    fn the_time_of_a_block_comes_only_from_its_header() {
+        let time = |block| BlockTime::of(0, RawBlock { block }).ok().map(|time| time.unix_s);
+        assert_eq!(time(Some(format!("{}29ab5f49ffff001d", "00".repeat(68)))), Some(1_231_006_505));
+        assert_eq!([time(None), time(Some("00".into()))], [None; 2]);
+        let stored: BlockTime =
+            serde_json::from_str(r#"{"height":0,"unix_s":1,"is_estimated":true}"#).unwrap();
+        assert_eq!(stored.up_to(0), BlockTime::default());
     }
 }

@@ -1,8 +1,11 @@
 //! One connection to the plugin.
 
 use crate::frames::{FrameReader, Socket, frame, write_frames};
-use crate::protocol::{Answer, CallId, Event, FromPlugin, PING_INTERVAL, ToPlugin, VERSION};
+use crate::protocol::{
+    Answer, BLOCK_METHOD, CallId, Event, FromPlugin, NOT_PERMITTED, PING_INTERVAL, ToPlugin, VERSION,
+};
 use muxd_common::task;
+use muxd_front_node::handshake::{self, PeerVersion};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -77,9 +80,26 @@ impl PluginClient {
         let (client, mut inbox) =
             (Self { frames, waiters, last_request: AtomicU64::new(0), closed }, PluginMessages(inbox));
         match inbox.handshake().await? {
-            FromPlugin::Hello { version: VERSION } => Ok((client, inbox)),
+            FromPlugin::Hello { version: VERSION, level } => {
+                client.check_version(level).await?;
+                Ok((client, inbox))
+            }
             _ => Err(Status::failed_precondition("mux-cln-plugin is too new for this proxy: upgrade muxd")),
         }
+    }
+
+    /// Refuses an outdated plugin before the proxy asks for its hook calls, so the plugin keeps the HTLCs that it holds.
+    async fn check_version(&self, level: Option<u16>) -> Result<(), Status> {
+        let version = match level {
+            Some(level) => PeerVersion::Announced(level),
+            // A plugin of 0.10.0 knows this method, and itself rejects a request without a height.
+            None => match self.call::<Value>(BLOCK_METHOD, Value::Null).await {
+                Err(status) if status.message().contains(NOT_PERMITTED) => PeerVersion::Older,
+                _ => PeerVersion::Silent,
+            },
+        };
+        handshake::check("mux-cln-plugin", version)
+            .map_err(|error| Status::failed_precondition(format!("{error}, and restart lightningd")))
     }
 
     /// Asks for the plugin's hook calls. The error for a second proxy is LND's, which the proxy knows.
@@ -159,5 +179,39 @@ async fn transfer(
         _ = write_frames(writer, unsent) => {}
         _ = reading => {}
         () = pinging => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tokio::io::{AsyncWriteExt as _, duplex};
+
+    /// Connects to a plugin that greets with `hello`, and fails every request with `error`.
+    async fn open(hello: Value, error: &'static str) -> Result<(), Status> {
+        let (ours, theirs) = duplex(4_096);
+        tokio::spawn(async move {
+            let (reader, mut writer) = split(theirs);
+            writer.write_all(frame(&json!({ "hello": hello })).as_bytes()).await.unwrap();
+            let mut reader = FrameReader::new(reader);
+            while let Some(message) = reader.next().await {
+                if let ToPlugin::Request { id, .. } = serde_json::from_str(&message).unwrap() {
+                    let response = frame(&FromPlugin::Response(id, Err(error.to_owned())));
+                    writer.write_all(response.as_bytes()).await.unwrap();
+                }
+            }
+        });
+        PluginClient::open(Box::new(ours)).await.map(drop)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_plugin_that_is_older_than_the_previous_release_is_refused() {
+        open(json!({ "version": 1, "level": 15 }), NOT_PERMITTED).await.unwrap();
+        open(json!({ "version": 1 }), "the block is old").await.unwrap();
+        for hello in [json!({ "version": 1, "level": 13 }), json!({ "version": 1 })] {
+            let refusal = open(hello, NOT_PERMITTED).await.unwrap_err();
+            assert!(refusal.message().starts_with("mux-cln-plugin is older than version"), "{refusal}");
+        }
     }
 }

@@ -5,7 +5,7 @@
 use super::ClnNet;
 use super::client::{PluginClient, PluginMessages, lost};
 use crate::inspect::in_time;
-use crate::protocol::{NOT_PERMITTED, RECEIVE_METHOD};
+use crate::protocol::RECEIVE_METHOD;
 use async_trait::async_trait;
 use muxd_common::task;
 use muxd_messenger::node::{MessageConnection, MessageNode, NodeProblem};
@@ -30,9 +30,6 @@ const BYTES_PER_SECOND: u32 = 256_000;
 
 /// CLN's error for an injected message whose next hop is not connected (connectd/onion_message.c).
 const UNKNOWN_PEER: &str = "unknown next peer";
-
-const OLD_PLUGIN: &str =
-    "this mux-cln-plugin carries no onion messages: install version 0.8.0 or later, and restart lightningd";
 
 const NO_PORT: &str = "the proxy cannot connect to Core Lightning as a peer: add a bind-addr such as 127.0.0.1:9735, \
     and run a proxy's container in Core Lightning's network namespace";
@@ -170,11 +167,10 @@ impl MessageConnection for ClnConnection {
 }
 
 async fn explained<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, NodeProblem> {
-    in_time(call).await.map_err(|error| NodeProblem(format!("{error:#}")))?.map_err(|status| {
-        NodeProblem(
-            if status.message().contains(NOT_PERMITTED) { OLD_PLUGIN } else { status.message() }.to_owned(),
-        )
-    })
+    in_time(call)
+        .await
+        .map_err(|error| NodeProblem(format!("{error:#}")))?
+        .map_err(|status| NodeProblem(status.message().to_owned()))
 }
 
 /// Runs until the connection closes.

@@ -11,7 +11,7 @@ use crate::rpc::{Block, PeerChannel, PeerChannels, Scid};
 use mux_machine::types::{BlockHeight, NodePubkey};
 use mux_proto::lnrpc::{Chain, ChannelAcceptRequest, ChannelEventUpdate, GetInfoResponse};
 use mux_proto::routerrpc::HtlcEvent;
-use muxd_front_node::{CLN_PREFIX, KEEPS_HTLCS, gate::OLD_PLUGIN_SUFFIX};
+use muxd_front_node::{CLN_PREFIX, KEEPS_HTLCS};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ impl Info {
     }
 }
 
-/// Returns whether `lightningd` exits if the plugin dies. Otherwise, it would fail the held HTLCs. A plugin before 0.11.0,
+/// Returns whether `lightningd` exits if the plugin dies. Otherwise, it would fail the held HTLCs. A plugin of 0.10.0,
 /// which also does not mark blinded HTLCs, refuses the call.
 async fn is_important(plugin: &PluginClient) -> bool {
     let listed = plugin.call::<Value>("listconfigs", json!({ "config": "important-plugin" })).await;
@@ -212,7 +212,6 @@ impl Session {
         let is_syncing =
             info.blockheight == 0 || info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_some();
         let time = if is_syncing { BlockTime::default() } else { self.time_of_block(info.blockheight).await };
-        let suffix = if time.is_estimated { OLD_PLUGIN_SUFFIX } else { "" };
         let keeps_htlcs = if self.is_plugin_important { KEEPS_HTLCS } else { "" };
         let block = self.block.borrow().clone();
         let network = if info.network == "bitcoin" { "mainnet".to_owned() } else { info.network };
@@ -223,7 +222,7 @@ impl Session {
             block_hash: hex::encode(block.hash_at(info.blockheight)),
             synced_to_chain: !is_syncing && time.is_recent((self.clock)()),
             best_header_timestamp: time.unix_s.cast_signed(),
-            version: format!("{CLN_PREFIX}{}{keeps_htlcs}{suffix}", info.version),
+            version: format!("{CLN_PREFIX}{}{keeps_htlcs}", info.version),
             #[allow(deprecated, reason = "LND still sets it")]
             chains: vec![Chain { chain: "bitcoin".into(), network }],
             require_htlc_interceptor: true,

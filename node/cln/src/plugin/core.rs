@@ -13,6 +13,7 @@ use crate::protocol::{
     Answer, BLOCK_METHOD, CallId, Event, FromPlugin, NOT_PERMITTED, RECEIVE_METHOD, ToPlugin, VERSION,
 };
 use crate::rpc::{Block, HookCall, PeerChannel, PeerChannels};
+use mux_machine::machine::command::COMMAND_FORMAT;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -152,8 +153,6 @@ pub(super) struct Plugin {
     calls: BTreeMap<CallId, OpenCall>,
     requests: BTreeMap<u64, RequestPurpose>,
     interceptor: Option<ClientId>,
-    /// Whether the interceptor has sent [`ToPlugin::NamePeers`].
-    names_peers: bool,
     /// The node id whose onion messages each proxy receives.
     receivers: BTreeMap<ClientId, String>,
     block: Option<Block>,
@@ -172,7 +171,7 @@ impl Plugin {
 
     pub(super) fn connect(&mut self) -> ClientId {
         let client = ClientId(self.next_number());
-        self.send(client, &FromPlugin::Hello { version: VERSION });
+        self.send(client, &FromPlugin::Hello { version: VERSION, level: Some(COMMAND_FORMAT) });
         client
     }
 
@@ -230,7 +229,7 @@ impl Plugin {
             UNDELIVERED_MESSAGE => return self.deliver_message(payload),
             "coin_movement" => Some(Event::CoinsMoved),
             "forward_event" => Deserialize::deserialize(payload).ok().map(Event::Forward),
-            "connect" | "disconnect" if self.names_peers => Some(
+            "connect" | "disconnect" => Some(
                 Deserialize::deserialize(&payload["id"]).map_or(Event::ChannelsChanged, Event::PeerChanged),
             ),
             _ => Some(Event::ChannelsChanged),
@@ -254,7 +253,6 @@ impl Plugin {
     pub(super) fn handle_proxy(&mut self, client: ClientId, message: &str) {
         match serde_json::from_str(message) {
             Ok(ToPlugin::Intercept) => self.intercept(client),
-            Ok(ToPlugin::NamePeers) => self.names_peers |= self.interceptor == Some(client),
             Ok(ToPlugin::Request { id, method, params }) if is_permitted(&method, &params) => {
                 let requester =
                     if method == "getinfo" { RequestPurpose::Info } else { RequestPurpose::Proxy };
@@ -288,7 +286,7 @@ impl Plugin {
                     None => self.answer(call, &answer),
                 }
             }
-            Ok(ToPlugin::Answer(..) | ToPlugin::Ping) | Err(_) => {}
+            Ok(ToPlugin::Answer(..) | ToPlugin::Ping | ToPlugin::NamePeers) | Err(_) => {}
         }
     }
 
@@ -310,7 +308,7 @@ impl Plugin {
         if self.interceptor.is_some() {
             return;
         }
-        (self.interceptor, self.names_peers) = (Some(client), false);
+        self.interceptor = Some(client);
         let held = self.calls.iter().filter_map(|(id, call)| Some(Event::Htlc(*id, call.htlc.clone()?)));
         let events: Vec<_> = self.block.clone().map(Event::Block).into_iter().chain(held).collect();
         events.into_iter().for_each(|event| self.publish(event));

@@ -62,8 +62,7 @@ export function overviewPage({ signal }) {
  * @param {boolean} isStale
  */
 function summary(overview, hints, isStale) {
-  // A replica before version 0.8.0 does not say what it could not check.
-  const { alarms, unchecked = [] } = overview;
+  const { alarms, unchecked } = overview;
   const verdicts = isStale
     ? [UNKNOWN]
     : [
@@ -107,7 +106,7 @@ function banner({ tone, title, text }) {
 
 /**
  * @param {string} activity
- * @param {Message<"Headline"> | null | undefined} given A replica before version 0.9.0 sends none.
+ * @param {Message<"Headline"> | null | undefined} given
  */
 function headline(activity, given) {
   if (!given) return [];
@@ -182,7 +181,7 @@ function alarm(one) {
   return finding(one, one.critical ? badge("bad", "Critical") : badge("warn", "Warning"));
 }
 
-/** @param {Message<"Alarm">} one A replica before version 0.9.0 sends no areas. */
+/** @param {Message<"Alarm">} one */
 function notChecked(one) {
   const { expected, areas = [] } = one;
   return finding(one, badge("plain", expected ? "Expected" : "Skipped"), areas);
@@ -205,12 +204,12 @@ function finding({ name, summary, remedy = "", detail }, mark, areas = []) {
 }
 
 /**
- * Moves the findings that need no action to `unchecked`. The API lists them as warnings, for older clients.
+ * Moves the findings that need no action to `unchecked`. A replica of 0.10.0 lists them as warnings.
  * @param {Overview} overview
  * @returns {Overview}
  */
 function regrouped(overview) {
-  const { alarms, unchecked = [] } = overview;
+  const { alarms, unchecked } = overview;
   return {
     ...overview,
     alarms: alarms.filter((one) => !one.strict_only),

@@ -97,7 +97,6 @@ function headline(status) {
   if (!status.nodes.length) {
     return verdict("warn", "Sending is off", "To turn it on, ", ...remedy(status), ".");
   }
-  // A replica before version 0.9.0 sends none.
   if (!status.headline) return false;
   const { state, text } = status.headline;
   const tone = state === "ok" ? "good" : state === "down" ? "bad" : "warn";

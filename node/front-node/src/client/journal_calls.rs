@@ -25,25 +25,13 @@ impl LndClient {
             return Ok(None);
         }
         let mut client = JournalServiceClient::new(self.authorized());
-        let call = async {
-            match client.update_journal(request).await {
-                Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
-            }
-        };
-        self.once("UpdateJournal", Box::pin(call)).await
+        self.once("UpdateJournal", Box::pin(if_served(client.update_journal(request)))).await
     }
 
     /// Gives a proxy decided settles. Returns `None` if the endpoint keeps none.
     pub async fn hand_over(&self, request: HandOverRequest) -> Result<Option<HandOverResponse>, LndError> {
         let mut client = DecisionServiceClient::new(self.authorized());
-        let call = async {
-            match client.hand_over(request).await {
-                Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
-            }
-        };
-        self.once("HandOver", Box::pin(call)).await
+        self.once("HandOver", Box::pin(if_served(client.hand_over(request)))).await
     }
 
     /// Starts reading the journal's records from a log time on.
@@ -61,13 +49,7 @@ impl LndClient {
             return Ok(None);
         }
         let mut client = RecoveryServiceClient::new(self.authorized());
-        let call = async {
-            match client.check_fence(request).await {
-                Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
-            }
-        };
-        self.once("CheckFence", Box::pin(call)).await
+        self.once("CheckFence", Box::pin(if_served(client.check_fence(request)))).await
     }
 
     /// Appends to the copy of the Raft log, and returns its status.
@@ -97,6 +79,16 @@ impl LndClient {
             RecoveryServiceClient::new(self.authorized()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let stream = self.subscribe("ReadLog", client.read_log(ReadJournalRequest { since_ms })).await?;
         Ok(JournalReader { client: self.clone(), stream })
+    }
+}
+
+/// Responds with `None` if the endpoint does not run the call's service.
+async fn if_served<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<Response<Option<T>>, Status> {
+    match call.await {
+        Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
+        answer => answer.map(|response| response.map(Some)),
     }
 }
 

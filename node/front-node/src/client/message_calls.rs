@@ -1,32 +1,25 @@
 //! The calls with which a replica sends and receives onion messages through a proxy.
 
 use super::{LndClient, LndError};
-use crate::error::is_unknown_method;
 use mux_proto::mux::proxy::v1::onion_message_service_client::OnionMessageServiceClient;
 use mux_proto::mux::proxy::v1::{
     ExchangeRequest, ExchangeResponse, FindMessageRouteRequest, FindMessageRouteResponse, SendMessageRequest,
 };
 use std::time::Duration;
 use tokio_stream::Stream;
-use tonic::{Response, Streaming};
+use tonic::Streaming;
 
 /// The timeout for finding a route, which may include connecting to a node.
 const ROUTE_DEADLINE: Duration = Duration::from_secs(30);
 
 impl LndClient {
-    /// Opens the `Exchange` stream. Returns `None` if the proxy is too old to have it.
+    /// Opens the `Exchange` stream.
     pub async fn exchange_messages(
         &self,
         requests: impl Stream<Item = ExchangeRequest> + Send + 'static,
-    ) -> Result<Option<Streaming<ExchangeResponse>>, LndError> {
+    ) -> Result<Streaming<ExchangeResponse>, LndError> {
         let mut client = OnionMessageServiceClient::new(self.authorized());
-        let call = async {
-            match client.exchange(requests).await {
-                Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
-            }
-        };
-        self.once("Exchange", Box::pin(call)).await
+        self.once("Exchange", Box::pin(client.exchange(requests))).await
     }
 
     /// Finds the nodes that relay a message to the start of a blinded path.

@@ -172,7 +172,7 @@ impl Replica {
         drop(messenger.send(SendMessageRequest { message: Some(reply.into()), ..Default::default() }).await);
     }
 
-    /// Attaches a replica of 0.8.0, which gets no probe requests.
+    /// Attaches a replica without a path, so that it gets no probe requests.
     async fn attach(messenger: &Messenger) -> (Self, MessageTransportStatus) {
         let mut replica = Self::open(messenger, attach(TRANSPORT)).await.unwrap();
         let status = replica.status().await;
@@ -333,14 +333,10 @@ async fn a_path_works_if_its_probe_is_answered_after_the_longest_wait_in_the_que
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_trip_is_reported_as_unchecked_with_an_old_replica_or_without_a_port_for_peers() {
+async fn the_trip_is_reported_as_unchecked_without_a_port_for_peers() {
     let (node, messenger) = start();
     let mut replica = Replica::current(&messenger).await;
     assert_eq!(findings(replica.answer(&messenger).await), "");
-    let old = Attach(MessageTransport { request_path: Default::default(), ..current_transport() });
-    let old = Replica::open(&messenger, old).await.unwrap();
-    assert!(replica.status().await.warnings[0].contains("unchecked, because a replica is older"));
-    drop(old);
     node.0.lock().has_no_port = true;
     let status = replica.status().await;
     assert!(status.warnings[0].ends_with("unchecked, because no port"));

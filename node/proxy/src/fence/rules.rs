@@ -11,10 +11,6 @@ use std::time::Duration;
 /// one asks, so a restart of the proxy or the node gives it no head start.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// The same while replicas before 0.9.0 are connected, which show their log time only every 10 seconds.
-const WAIT_FOR_OLD_REPLICAS: Duration = Duration::from_secs(25);
-const OLD_REPLICAS_REMEMBERED: Duration = Duration::from_secs(15);
-
 /// The same after both clusters were seen running, so that a restore by mistake cannot use a short outage.
 const WAIT_WHEN_CONTESTED: Duration = Duration::from_secs(60);
 
@@ -39,8 +35,7 @@ pub(super) struct FenceRules {
     pub(super) newest: BTreeMap<[u8; 8], FenceToken>,
     /// The generations that were the newest at a reset. The operator has chosen another cluster, so they yield to its quorum.
     pub(super) dismissed: BTreeSet<Generation>,
-    log_times_ms: BTreeMap<Caller, u64>,
-    old_replica_at: Option<Duration>,
+    log_times_ms: BTreeMap<Generation, u64>,
     challenges: BTreeMap<Generation, Challenge>,
 }
 
@@ -84,19 +79,18 @@ impl FenceRules {
         }
     }
 
-    /// Notes that a replica is connected, with its log time if it gave one.
-    pub(super) fn note_replica(&mut self, now: Duration, caller: Caller, log_time_ms: u64) {
-        if self.standing(caller) != Verdict::Current {
-            return;
-        }
-        self.old_replica_at = caller.map_or(Some(now), |_| self.old_replica_at);
-        if log_time_ms == 0 || planted(Mutant::FenceIgnoresQuorum) {
+    /// Notes a replica's log time, which is 0 if it gave none.
+    pub(super) fn note_log_time(&mut self, now: Duration, generation: Generation, log_time_ms: u64) {
+        if self.standing(Some(generation)) != Verdict::Current
+            || log_time_ms == 0
+            || planted(Mutant::FenceIgnoresQuorum)
+        {
             return;
         }
         if self.log_times_ms.len() > CALLERS_MAX {
             self.log_times_ms.clear();
         }
-        let known_ms = self.log_times_ms.entry(caller).or_insert(log_time_ms);
+        let known_ms = self.log_times_ms.entry(generation).or_insert(log_time_ms);
         if log_time_ms >= known_ms.saturating_add(PROGRESS_MIN_MS) {
             *known_ms = log_time_ms;
             for challenge in self.challenges.values_mut() {
@@ -144,13 +138,8 @@ impl FenceRules {
         }
         let is_contested =
             challenge.quorum.is_some_and(|(first, last)| last.saturating_sub(first) >= CONTEST_MIN);
-        let has_old_replica =
-            self.old_replica_at.is_some_and(|at| now.saturating_sub(at) <= OLD_REPLICAS_REMEMBERED);
-        let (wait, verdict) = match (is_contested, has_old_replica) {
-            (true, _) => (WAIT_WHEN_CONTESTED, Verdict::Contested),
-            (false, true) => (WAIT_FOR_OLD_REPLICAS, Verdict::Waiting),
-            (false, false) => (WAIT, Verdict::Waiting),
-        };
+        let (wait, verdict) =
+            if is_contested { (WAIT_WHEN_CONTESTED, Verdict::Contested) } else { (WAIT, Verdict::Waiting) };
         let quiet_since = challenge.quorum.map_or(challenge.since, |(_, last)| last.max(challenge.since));
         if now.saturating_sub(quiet_since) >= wait { Verdict::Ready } else { verdict }
     }
@@ -169,13 +158,13 @@ mod tests {
     const RESTORED: Generation = generation(1, 1, 7);
 
     /// Asks once per second, and returns the first second of each verdict. `log_time_s` is what the other cluster shows.
-    fn verdicts(current: Caller, log_time_s: impl Fn(u64) -> Option<u64>) -> Vec<(u64, Verdict)> {
+    fn verdicts(current: Generation, log_time_s: impl Fn(u64) -> Option<u64>) -> Vec<(u64, Verdict)> {
         let (mut rules, mut seen) = (FenceRules::default(), Vec::new());
         for second in 0..200 {
             let now = Duration::from_secs(second);
             log_time_s(second)
                 .into_iter()
-                .for_each(|time_s| rules.note_replica(now, current, 1_000 * time_s + 1));
+                .for_each(|time_s| rules.note_log_time(now, current, 1_000 * time_s + 1));
             seen.push((second, rules.ask(now, RESTORED)));
         }
         seen.dedup_by_key(|(_, verdict)| *verdict);
@@ -214,21 +203,14 @@ mod tests {
 
     #[test]
     fn a_quorum_blocks_the_takeover_and_a_minority_does_not() {
-        assert_eq!(verdicts(Some(FIRST), |_| None), [(0, Waiting), (5, Ready)]);
-        assert_eq!(verdicts(Some(FIRST), |second| Some(second.min(1))), [(0, Waiting), (6, Ready)]);
-        assert_eq!(verdicts(Some(FIRST), Some), [(0, Waiting), (3, Contested)]);
-        assert_eq!(verdicts(Some(generation(2, 0, 0)), Some), [(0, Waiting), (3, Contested)]);
+        assert_eq!(verdicts(FIRST, |_| None), [(0, Waiting), (5, Ready)]);
+        assert_eq!(verdicts(FIRST, |second| Some(second.min(1))), [(0, Waiting), (6, Ready)]);
+        assert_eq!(verdicts(FIRST, Some), [(0, Waiting), (3, Contested)]);
+        assert_eq!(verdicts(generation(2, 0, 0), Some), [(0, Waiting), (3, Contested)]);
         assert_eq!(
-            verdicts(Some(FIRST), |second| Some(second.min(30))),
+            verdicts(FIRST, |second| Some(second.min(30))),
             [(0, Waiting), (3, Contested), (90, Ready)]
         );
-    }
-
-    #[test]
-    fn replicas_of_version_0_8_block_a_takeover_by_showing_a_quorum_every_ten_seconds() {
-        let every_ten = |last: u64| move |second: u64| second.is_multiple_of(10).then_some(second.min(last));
-        assert_eq!(verdicts(None, every_ten(u64::MAX)), [(0, Waiting), (20, Contested)]);
-        assert_eq!(verdicts(None, every_ten(3)), [(0, Waiting), (35, Ready)]);
     }
 
     #[test]

@@ -44,8 +44,6 @@ impl RulesService for FirewallHandle {
         let caller = Generation::of_caller(request.metadata().as_ref());
         let (new, this) = (self.admit(request).await?, self.clone());
         self.0.slot.fence.admit(caller)?;
-        // This is how replicas before 0.9.0 show a quorum.
-        self.0.slot.fence.note_replica(caller, if caller.is_none() { new.read_at_ms } else { 0 });
         // In its own task, so that a caller that disconnects cannot interrupt the update.
         let is_current = task::spawn(async move { this.update(new).await }).await;
         let is_current = is_current.map_err(|error| Status::internal(error.to_string()))??;

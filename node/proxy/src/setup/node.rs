@@ -123,9 +123,7 @@ impl Node {
         }
     }
 
-    /// Adds LND's address for peers to `proxy.toml`, unless it has one. Returns a warning if that fails.
-    ///
-    /// The default is left out, because a proxy of 0.7.0 does not start with this key.
+    /// Adds LND's address for peers to `proxy.toml`, unless it has one or it is the default. Returns a warning if that fails.
     pub(super) fn add_peer_address(&self, config: &mut Document) -> Option<String> {
         let Backend::Lnd(lnd) = &self.backend else { return None };
         let address = lnd.offers.peer_address.as_deref()?;

@@ -129,7 +129,7 @@ fn has_no_rival(config: &Document, lnd: &LndConf) -> bool {
     !lnd.is_shared && config.file("lnd", "tls_cert").is_some_and(|path| is_same_file(&path, &lnd.tls_cert))
 }
 
-/// Decides for a proxy that was written by hand or by 0.8.0. `is_accepted` is `None` if it has no macaroon to lose.
+/// Decides for a directory without `setup.toml`. `is_accepted` is `None` if it has no macaroon to lose.
 /// `is_confirmed` decides if the address and the macaroons disagree, as after a revocation or a change of the port.
 fn is_own_without_record(
     names_lnd: bool,

@@ -5,7 +5,7 @@
 
 use super::decisions::is_settle;
 use super::notifications::{LndNotification, check_close_permissions, follow};
-use super::retries::{InterceptorSlotBackoff, RETRY, connect};
+use super::retries::{RETRY, SLOT_BACKOFF, connect};
 use super::{
     ClientMessage, ClientSession, CloseReason, EVENTS_MAX, InterceptorSlotStatus, LACKS_EVENTS,
     QUEUED_HTLCS_MAX, SettleRecords, SlotTaskEvent, lnd_unavailable,
@@ -17,6 +17,7 @@ use crate::routing::{ClientId, ClientRole, HtlcRouter, RouterOutput, SharedReque
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
 use futures::future::join;
+use muxd_common::backoff::Backoff;
 use muxd_common::task;
 use muxd_firewall::Firewall;
 use muxd_front_node::stream::{AnswerSender, Stream, StreamItem};
@@ -99,7 +100,7 @@ impl SlotTask {
             Some(client) => Box::pin(std::future::ready(Ok(client))),
             None => connect(lnd.clone(), Duration::ZERO, false),
         };
-        let mut retries = InterceptorSlotBackoff::new();
+        let mut backoff = Backoff::new(SLOT_BACKOFF);
         let mut up: Option<LndConnection> = None;
         let (mut tick, mut fence_changed) = (interval(TICK), self.fence.subscribe());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -125,7 +126,11 @@ impl SlotTask {
                     LndInput::Stream(StreamItem::Ended(error)) => {
                         let was_held = up.take().is_some_and(|up| up.stream.held);
                         self.lost(&error);
-                        connecting = connect(lnd.clone(), retries.next(was_held), false);
+                        if was_held {
+                            backoff.reset();
+                        }
+                        let delay = if was_held { Duration::ZERO } else { backoff.failed(false) };
+                        connecting = connect(lnd.clone(), delay, false);
                     }
                     LndInput::Notification(LndNotification::NotRequired) => {
                         up = None;
@@ -257,7 +262,6 @@ impl SlotTask {
         // A takeover may have happened since the last turn.
         self.apply_fence();
         self.fence.admit(caller)?;
-        self.fence.note_replica(caller, 0);
         self.router.connect(self.now(), id, role)?;
         self.callers.insert(id, caller);
         Ok(())
@@ -378,13 +382,9 @@ impl SlotTask {
                 self.journal_revision = None;
             }
             SlotTaskEvent::CloseEnded(chan_id, found) => self.router.end_close(now, chan_id, &found),
-            SlotTaskEvent::Claimed { client, at, writes_receipts } => {
+            SlotTaskEvent::Claimed { client, at } => {
                 self.router.claimed(client, at);
                 self.channel_feed.note_takeover();
-                // Such an owner can accept a hold invoice long before its first settle would open the gap.
-                if let Some(journals) = self.journals.as_ref().filter(|_| at > 0 && !writes_receipts) {
-                    journals.receipts.note_missing_receipts();
-                }
             }
             SlotTaskEvent::Left(client) => self.left(client),
             SlotTaskEvent::Firewall(call) => self.router.with_firewall(now, |firewall| call(firewall, now)),

@@ -31,15 +31,15 @@ pub(super) async fn until_exit(active: &UnixStream) {
 
 /// Probes the active process. Returns `true` when it hangs, and `false` when it closes the socket.
 ///
-/// The first answer shows that its version answers probes. It also shows that the process was still running after its
-/// pidfd was opened, so that the pidfd does not refer to a later process with the same id.
+/// The first answer shows that the process was still running after its pidfd was opened, so that the pidfd
+/// does not refer to a later process with the same id.
 async fn hangs(active: &UnixStream, pid: &str) -> bool {
     send_probe(active).await;
     let first = match timeout(HANG_TIMEOUT, next_byte(active)).await {
         Ok(first) => first,
         Err(_) => {
             tracing::warn!(
-                "the standby will not kill the active proxy if it hangs, because it has never answered a probe: reload it if its version is before 0.9.0"
+                "the standby will not kill the active proxy if it hangs, because it has never answered a probe"
             );
             next_byte(active).await
         }
@@ -149,7 +149,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_proxy_is_reported_as_hung_only_if_it_has_responded_to_a_probe_before() {
-        assert_eq!(observe(&[]).await, (None, vec![message::PROBE]), "version 0.8.0 ignores probes");
+        assert_eq!(observe(&[]).await, (None, vec![message::PROBE]));
         assert_eq!(observe(&[message::ALIVE]).await, (Some(true), vec![message::PROBE; 2]));
     }
 }

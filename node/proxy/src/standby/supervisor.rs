@@ -161,7 +161,7 @@ async fn run_standby(name: &str) -> io::Result<ExitStatus> {
     child.wait().await
 }
 
-/// Returns whether this process needs a signal relay and has none, because the first one was killed or predates 0.9.0.
+/// Returns whether this process needs a signal relay and has none, because the first one was killed.
 async fn is_relay_missing() -> bool {
     if !has_predecessor() || std::env::var_os("NOTIFY_SOCKET").is_some() {
         return false;

@@ -4,8 +4,7 @@ use crate::link::old_block_age;
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::clock::{Clock, OutsideTime};
 use mux_raft::machine::clock::SMALL_ERROR_MS;
-use muxd_front_node::gate::lacks_block_time;
-use muxd_front_node::{LndClient, NodeKind};
+use muxd_front_node::LndClient;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -33,11 +32,8 @@ pub(super) enum Reading {
     Clock { time: OutsideTime, at: Duration },
     /// A clock that its own last block contradicts. Either the clock is wrong, or the chain backend is behind.
     Implausible { time: OutsideTime, at: Duration },
-    /// The timestamp of its last block. An LND without macaroons and a Core Lightning proxy before 0.9.0 tell nothing
-    /// else.
+    /// The timestamp of its last block. An LND without macaroons tells nothing else.
     Block { time_ms: u64 },
-    /// A Core Lightning proxy or plugin of 0.7.0 tells no time at all.
-    Timeless,
 }
 
 impl Reading {
@@ -46,7 +42,7 @@ impl Reading {
             Self::Clock { time, at } | Self::Implausible { time, at } => {
                 Some(time.after(millis(now.saturating_sub(at))))
             }
-            Self::Block { .. } | Self::Timeless => None,
+            Self::Block { .. } => None,
         }
     }
 
@@ -58,17 +54,6 @@ impl Reading {
 
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns the readings that count among those of `nodes` front nodes. If none of them can ever tell a time, the replicas
-/// decide as before 0.9.0.
-pub(super) fn counted(mut readings: Vec<Reading>, nodes: usize, wall_ms: u64) -> Vec<Reading> {
-    let answered = readings.len();
-    readings.retain(|reading| *reading != Reading::Timeless);
-    if readings.is_empty() && answered == nodes {
-        readings.resize(nodes, Reading::Block { time_ms: wall_ms });
-    }
-    readings
 }
 
 /// Returns what a majority of the clocks show. In a tie, those that are behind the cluster's time lose, because that time
@@ -132,11 +117,6 @@ pub(super) async fn read(client: &LndClient, clock: &dyn Clock, former: Option<R
     let guesses = [Some(clock.wall_ms()), expected_ms].into_iter().flatten().collect();
     let time = match search(guesses, has_reached).await {
         Ok(time) => time,
-        Err(status)
-            if client.kind() == NodeKind::Cln && status.message().starts_with("verification failed") =>
-        {
-            None
-        }
         Err(status) => {
             tracing::debug!(endpoint = client.endpoint(), %status, "cannot read the front node's clock");
             return None;
@@ -146,7 +126,6 @@ pub(super) async fn read(client: &LndClient, clock: &dyn Clock, former: Option<R
     Some(match (time, info) {
         (Some(time), Some(info)) if !is_plausible(time, &info) => Reading::Implausible { time, at },
         (Some(time), _) => Reading::Clock { time, at },
-        (None, Some(info)) if lacks_block_time(&info) => Reading::Timeless,
         (None, info) => Reading::Block { time_ms: info.as_ref().and_then(block_time_ms).unwrap_or(0) },
     })
 }
@@ -219,16 +198,6 @@ mod tests {
         assert!(!confirms(NOW_MS + HOUR_MS, NOW_MS + 120_000));
         let (fast_ms, both) = (NOW_MS + HOUR_MS, [clock(NOW_MS), clock(NOW_MS + HOUR_MS)]);
         assert!(!combine(&both, Duration::ZERO, fast_ms, NOW_MS).confirms(fast_ms), "there was no outage");
-    }
-
-    #[test]
-    fn nodes_without_a_time_confirm_the_wall_clock_only_if_there_are_no_others() {
-        for (nodes, expected) in [(2, true), (3, false)] {
-            let readings = counted(vec![Reading::Timeless; 2], nodes, NOW_MS);
-            assert_eq!(combine(&readings, Duration::ZERO, NOW_MS, 0).confirms(NOW_MS), expected, "{nodes}");
-        }
-        let block = Reading::Block { time_ms: NOW_MS };
-        assert_eq!(counted(vec![Reading::Timeless, block], 2, 0), [block]);
     }
 
     #[test]

@@ -4,13 +4,12 @@ use figment::value::{Dict, Value};
 use muxd_common::config::ConfigReader;
 use serde::{Deserialize, Serialize};
 
-/// The Helm chart sets the default with this variable, which an older image ignores. It would refuse the key.
+/// The Helm chart sets the default with this variable.
 const CHART_VARIABLE: &str = "MUXD_MIN_RECEIVABLE_SAT";
 
 /// The `[monitoring]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Monitoring {
     /// The payment that the cluster must be able to receive, also after losing one of several front nodes.
     pub min_receivable_sat: u64,

@@ -11,10 +11,9 @@ use muxd_lightning::keys::ClusterSeed;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::path::{Path, PathBuf};
 
-/// The `[security]` section. It is separate from [`Config`], to which no field can be added without breaking its users.
+/// The `[security]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct Security {
     /// Whether the API accepts the admin token, `admin.macaroon`.
     pub admin_token: bool,

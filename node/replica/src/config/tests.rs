@@ -73,16 +73,6 @@ fn the_example_configuration_is_valid_and_shows_the_default_values() {
     assert_eq!(Config::load(&file, &expiry).unwrap(), config, "the example says the defaults");
 }
 
-/// Until the feature level is raised, a replica can be rolled back to the previous version, which rejects unknown keys.
-#[test]
-fn the_example_configuration_has_only_sections_that_version_0_3_0_accepts() {
-    const OF_0_3_0: &str = "api cluster front_nodes invoices links lnmux log metrics raft shutdown telemetry";
-    let written: toml::Table = EXAMPLE.parse().unwrap();
-    let newer: Vec<_> =
-        written.keys().filter(|key| !OF_0_3_0.split(' ').any(|known| known == *key)).collect();
-    assert!(newer.is_empty(), "write {newer:?} as comments");
-}
-
 #[test]
 fn the_example_documents_every_key_and_no_other() {
     let (_dir, file) = dir_with_config(&full_example());

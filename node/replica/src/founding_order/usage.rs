@@ -1,6 +1,6 @@
 //! The lines with which replicas record in the bootstrap marker that they have run, and where.
 //!
-//! They are comments, so that earlier versions and an interrupted write leave the marker readable. They are appended in
+//! They are comments, so that an interrupted write leaves the marker readable. They are appended in
 //! place, because the systemd unit lets the replica write to this file but not to its directory.
 
 use super::{expired_order, founding, has_ended, marker_path};

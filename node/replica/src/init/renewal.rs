@@ -308,8 +308,8 @@ fn client_steps(directory: &ClusterDirectory, served: &[Certificate], has_switch
     let mut current = served.iter().filter(|leaf| directory.api_issuer(leaf) == ApiIssuer::Current);
     if current.next().is_some_and(|first| current.any(|other| other != first)) {
         steps.push(format!(
-            "The replicas present different API certificates, which a client that compares the whole chain refuses. When \
-             all run version 0.10.0 or later, give them one: muxcli certificates renew --dir {dir} --clients-updated"
+            "The replicas present different API certificates, which a client that compares the whole chain refuses. Give \
+             them one: muxcli certificates renew --dir {dir} --clients-updated"
         ));
     }
     steps

@@ -78,7 +78,7 @@ pub(crate) fn path(node: &NodePubkey, access: &FrontNodeAccess, dir: &Path) -> P
         return stored_path(&name(node, access));
     }
     // An administrator chose the endpoints, so drop a key such as `#macaroon`. A link never sends a whole join file.
-    // The API refuses such a path, but that of a 0.7.0 replica does not.
+    // The API refuses such a path, but an entry that version 0.7.0 wrote can have one.
     credential::split(&dir.join(&access.macaroon)).0.to_owned()
 }
 

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// The key of the feature level.
 const LEVEL_KEY: &str = "feature-level";
 
-/// The feature level of 0.9.0. That version rejects any recorded level, so only higher ones are recorded.
+/// The highest feature level that is not recorded.
 const UNRECORDED_LEVEL: u16 = 13;
 
 /// One cluster's key in the ConfigMap.

@@ -58,7 +58,7 @@ pub enum JournalView {
     /// The replica is not connected, or the proxy has not responded yet.
     #[default]
     Unknown,
-    /// There is no proxy, the proxy is too old, or its journal is off.
+    /// There is no proxy, or its journal is off.
     Absent,
     /// The last attempt to read the status or to write receipts failed.
     Failing(String),

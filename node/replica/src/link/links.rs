@@ -294,7 +294,7 @@ impl Links {
                     let is_current = fence.verdict() == Verdict::Current;
                     Some(
                         is_current
-                            && !(fence.keeps_decisions
+                            && !(fence.log.is_some()
                                 && decisions.hand_over_invoice(&client, hash).await.ok()?.is_volatile),
                     )
                 };

@@ -24,7 +24,7 @@ mod stream_events;
 mod takeover;
 
 use super::LinksConfig;
-use super::backoff::{Backoff, jitter};
+use super::backoff::{jitter, reconnect_backoff};
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
 use super::journal::{Comparison, DecisionSource, generation_source};
 use super::lnd_calls::finals::HtlcUpdate;
@@ -43,9 +43,9 @@ use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::ChainTip;
 use mux_raft::types::ReplicaId;
+use muxd_common::backoff::Backoff;
 use muxd_common::task;
 use muxd_front_node::LoggedErrors;
-use muxd_front_node::gate::lacks_block_time;
 use muxd_front_node::stream::{Stream, StreamItem, next_items};
 use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError, NodeRelease};
 use muxd_lightning::htlc::HtlcRequest;
@@ -219,7 +219,7 @@ impl Supervisor {
             awaits_since: None,
             empty_since: None,
             wake_at: None,
-            backoff: Backoff::new(&timing),
+            backoff: reconnect_backoff(&timing),
             tip_at: None,
             list_due_at: now,
             scanned_at: now,
@@ -386,9 +386,6 @@ impl Supervisor {
                 let release = NodeRelease::of(&info.version);
                 self.core.carries_holds = Some(release.carries_holds());
                 self.parts.consensus.note_supported(self.parts.front.node, release.is_supported());
-                self.parts
-                    .connection
-                    .update_protection(|gaps| gaps.lacks_block_time = lacks_block_time(&info));
                 self.parts.status.write().block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
                 self.parts.connection.note_info(&info);
                 if !std::mem::replace(&mut self.is_checked, true) {

@@ -77,7 +77,7 @@ pub struct NodeFacts {
     pub refuses_blinded: bool,
 }
 
-/// What this replica cannot do at a front node, because of its macaroon, its configuration or the node's version.
+/// What this replica cannot do at a front node, because of its macaroon or its configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProtectionGaps {
     pub force_close_is_off: bool,
@@ -85,8 +85,6 @@ pub struct ProtectionGaps {
     pub cannot_store_preimages: bool,
     pub cannot_read_blocks: bool,
     pub cannot_read_policies: bool,
-    /// Whether the node is a Core Lightning whose plugin or proxy cannot read the time of a block.
-    pub lacks_block_time: bool,
 }
 
 /// The latest [`Reach`] of a connection.

@@ -14,9 +14,6 @@ pub enum MessagingError {
     /// The link connects to the node directly.
     #[error("the node has no proxy, which offers need: run `muxd proxy` beside it (docs/proxy.md)")]
     NoProxy,
-    /// The proxy lacks the `OnionMessageService`.
-    #[error("its proxy is too old for offers: upgrade it to version 0.8.0 or later")]
-    OldProxy,
     /// The `Exchange` stream has ended.
     #[error("the connection to its proxy has closed: check that the proxy is running")]
     Closed,

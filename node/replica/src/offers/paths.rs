@@ -10,9 +10,6 @@ use tokio::time::Instant;
 /// How long a path may fail before it counts as down. A replica or a proxy starts within this time.
 pub(super) const GRACE: Duration = Duration::from_secs(20);
 
-const OLD_PROXY: &str =
-    "the trip of a request and its reply is unchecked, because the proxy is older than 0.9.0: upgrade it";
-
 /// Whether a front node carries onion messages for this replica.
 #[derive(Clone, Debug)]
 pub struct PathStatus {
@@ -40,10 +37,9 @@ impl PathStatus {
     }
 
     pub(super) fn update(&mut self, status: MessageTransportStatus) {
-        let MessageTransportStatus { mut problem, mut warnings, exchange_id, trip_problem } = status;
+        let MessageTransportStatus { mut problem, warnings, exchange_id, trip_problem } = status;
         let relays = problem.is_empty();
         if relays {
-            warnings.extend(trip_problem.is_none().then(|| OLD_PROXY.to_owned()));
             problem = trip_problem.unwrap_or_default();
         }
         let failing_since = (!problem.is_empty()).then(|| self.failing_since.unwrap_or_else(Instant::now));

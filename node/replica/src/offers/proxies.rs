@@ -74,8 +74,7 @@ impl MessageProxies for Links {
         if !proxy.is_shared() {
             return Err(MessagingError::NoProxy);
         }
-        let opened = proxy.exchange_messages(stream::poll_fn(move |cx| requests.poll_recv(cx))).await;
-        let responses = opened?.ok_or(MessagingError::OldProxy)?;
+        let responses = proxy.exchange_messages(stream::poll_fn(move |cx| requests.poll_recv(cx))).await?;
         let (links, endpoint) = (self.clone(), proxy.endpoint().to_owned());
         let link_has_left = async move {
             while client(&links, node).is_ok_and(|current| current.endpoint() == endpoint) {

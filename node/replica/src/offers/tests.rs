@@ -361,7 +361,7 @@ async fn a_probe_request_is_answered_only_if_it_is_the_proxys_and_only_through_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_proxy_causes_a_warning_and_a_failed_trip_a_problem_but_both_nodes_still_send() {
+async fn a_failed_trip_is_a_problem_but_the_node_still_sends() {
     let replica = Replica::new();
     replica.add(&[1, 2]);
     replica.run_for(SECOND).await;
@@ -371,8 +371,8 @@ async fn an_old_proxy_causes_a_warning_and_a_failed_trip_a_problem_but_both_node
     };
     replica.proxies.at(2, |proxy| proxy.emit(FromProxy::Status(status)));
     replica.run_for(2 * paths::GRACE).await;
-    let [old, failed] = [1, 2].map(|number| replica.messenger.path(&node(number)).unwrap());
-    assert!(old.problem.is_empty() && old.warnings[0].contains("unchecked"), "{old:?}");
+    let [working, failed] = [1, 2].map(|number| replica.messenger.path(&node(number)).unwrap());
+    assert!(working.problem.is_empty() && working.warnings.is_empty(), "{working:?}");
     assert!(failed.problem == "lost" && failed.warnings.is_empty() && failed.is_down(), "{failed:?}");
     assert_eq!(replica.messenger.working_nodes().len(), 2);
 }

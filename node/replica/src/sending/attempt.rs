@@ -82,7 +82,7 @@ impl Sender {
                 return;
             };
             if let (Outcome::Succeeded(_), Some(root_key)) = (&outcome, counted) {
-                self.quota(Scope::Cluster, Some(root_key)).note_success(self.calls_max(root_key));
+                self.quota(Scope::Cluster, Some(root_key)).note_success();
             }
             // A replica that is shutting down leaves the next attempt to the others, if LND shows them the failure.
             permit = match &outcome {
@@ -301,7 +301,7 @@ impl AttemptTracker<'_> {
                 }
             }
             Err(status) if is_refusal(&status) => {
-                let why = match records::refusal(&payment, &status) {
+                let why = match records::refusal(&status) {
                     // The macaroon may have expired meanwhile, so the node gets another attempt.
                     why if sent_at.elapsed() > SURVEY_LIMIT
                         && Cause::of(&why) == Cause::Other(FailureReason::Refused) =>

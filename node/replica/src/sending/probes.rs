@@ -75,21 +75,13 @@ impl ProbeResult {
     }
 
     /// Interprets the response to a probe whose macaroon has these permissions and this expiry caveat.
-    fn of(
-        response: Result<Option<CapReport>, Status>,
-        permissions: &[Permission],
-        caveat: &str,
-        is_proxied: bool,
-    ) -> Self {
+    fn of(response: Result<Option<CapReport>, Status>, permissions: &[Permission], caveat: &str) -> Self {
         let can_send = permits(permissions, "SendPaymentV2", "write");
         let can_track = permits(permissions, "TrackPaymentV2", "read");
         let report = match response {
             // A node gets a payment only after it was asked for its record of the hash.
             Ok(_) if !can_track => {
                 return Self::new(Some(Obstacle::MacaroonRefused), "it does not permit TrackPaymentV2");
-            }
-            Ok(None) if is_proxied && !can_send => {
-                return Self::new(None, "its proxy is older than 0.9.0, and does not report its cap");
             }
             Ok(report) => report.unwrap_or_default(),
             Err(status) => {
@@ -247,9 +239,8 @@ impl Sender {
             return ProbeResult::new(None, "this replica's clock is out of range");
         };
         let permissions = permissions_of(&client.macaroon().to_bytes());
-        let is_proxied = nodes.link_client(node).is_some_and(|link| link.is_shared());
         let response = client.with_caveat(&caveat).probe().await;
-        ProbeResult::of(response, &permissions, &caveat, is_proxied)
+        ProbeResult::of(response, &permissions, &caveat)
     }
 }
 
@@ -261,14 +252,10 @@ mod tests {
     const CAVEAT: &str = "time-before 2027-01-01T00:00:10Z";
 
     /// Returns the obstacle, and whether there is an error text.
-    fn judge(
-        response: Result<Option<CapReport>, Status>,
-        can_send: bool,
-        is_proxied: bool,
-    ) -> (Option<Obstacle>, bool) {
+    fn judge(response: Result<Option<CapReport>, Status>, can_send: bool) -> (Option<Obstacle>, bool) {
         let mut permissions = vec![Permission::of(("offchain", "read"))];
         permissions.extend(can_send.then(|| Permission::of(("uri", "/routerrpc.Router/SendPaymentV2"))));
-        let result = ProbeResult::of(response, &permissions, CAVEAT, is_proxied);
+        let result = ProbeResult::of(response, &permissions, CAVEAT);
         (result.obstacle, !result.error.is_empty())
     }
 
@@ -287,7 +274,7 @@ mod tests {
             (Status::unknown("database is locked"), true, None),
         ] {
             let text = status.message().to_owned();
-            assert_eq!(judge(Err(status), can_send, true), (expected, true), "{text}");
+            assert_eq!(judge(Err(status), can_send), (expected, true), "{text}");
         }
     }
 
@@ -296,18 +283,16 @@ mod tests {
         let capped = CapReport { cost_max_msat: Some(5), ..CapReport::default() };
         let refused = CapReport { refusal: "verification failed".into(), ..capped.clone() };
         let incomplete = CapReport { check_error: "timed out".into(), ..capped.clone() };
-        for (report, can_send, is_proxied, expected) in [
-            (None, true, false, (None, false)),
-            (None, true, true, (None, false)),
-            (None, false, false, (Some(NoPayingProxy), false)),
-            (None, false, true, (None, true)),
-            (Some(CapReport::default()), false, true, (Some(NoPayingProxy), false)),
-            (Some(capped), false, true, (None, false)),
-            (Some(refused), false, true, (Some(ProxyMacaroonRefused), true)),
-            (Some(incomplete), false, true, (None, true)),
+        for (report, can_send, expected) in [
+            (None, true, (None, false)),
+            (None, false, (Some(NoPayingProxy), false)),
+            (Some(CapReport::default()), false, (Some(NoPayingProxy), false)),
+            (Some(capped), false, (None, false)),
+            (Some(refused), false, (Some(ProxyMacaroonRefused), true)),
+            (Some(incomplete), false, (None, true)),
         ] {
-            let found = judge(Ok(report.clone()), can_send, is_proxied);
-            assert_eq!(found, expected, "{report:?} {can_send} {is_proxied}");
+            let found = judge(Ok(report.clone()), can_send);
+            assert_eq!(found, expected, "{report:?} {can_send}");
         }
     }
 

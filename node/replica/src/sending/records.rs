@@ -173,10 +173,8 @@ fn failed_hop(htlcs: &[HtlcAttempt]) -> Option<String> {
 }
 
 /// Returns the failure of an attempt whose request LND or its proxy has refused.
-pub(super) fn refusal(payment: &OutgoingPayment, status: &tonic::Status) -> Failure {
-    let is_old_proxy = payment.order.payment_request.is_empty()
-        && status.message() == "the proxy refused the payment: the payment request is invalid";
-    if is_old_proxy { Cause::OldProxy.failure() } else { failure(FailureReason::Refused, &describe(status)) }
+pub(super) fn refusal(status: &tonic::Status) -> Failure {
+    failure(FailureReason::Refused, &describe(status))
 }
 
 /// Returns the reason that LND's API shows.

@@ -125,15 +125,9 @@ pub(super) fn payment_event_time(sequence: u64, payment: &OutgoingPayment) -> Lo
 }
 
 impl Message {
-    /// Builds the message for a state change.
-    #[must_use]
-    pub fn of(change: &Change) -> Self {
-        Self::with_offer(change, None)
-    }
-
     /// Builds the message for a state change of an invoice that may be for a BOLT 12 offer.
     #[must_use]
-    pub fn with_offer(change: &Change, offer: Option<&OfferPayment>) -> Self {
+    pub fn of(change: &Change, offer: Option<&OfferPayment>) -> Self {
         Self::with_details(change, offer, false)
     }
 
@@ -251,7 +245,7 @@ mod tests {
     #[test]
     fn the_message_body_has_the_format_that_the_manual_documents() {
         let settled = event(EventKind::Settled { received_msat: Msat(5_000) }, InvoiceState::Settled);
-        let message = Message::of(&Change::of(&settled, &BTreeMap::new()).unwrap());
+        let message = Message::of(&Change::of(&settled, &BTreeMap::new()).unwrap(), None);
         assert_eq!(message.id, "evt_7_1700000000042");
         let hash = "ab".repeat(32);
         assert_eq!(

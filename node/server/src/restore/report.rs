@@ -155,7 +155,7 @@ impl Report<'_> {
             (_, []) => "\nEvery proxy is fenced: the old cluster can no longer use a front node.\n".into(),
             (_, unfenced) => format!(
                 "\nWARNING: the old cluster is not fenced at {}. Make sure that no old replica runs again. The new \
-                 cluster fences a proxy of version 0.9.0 or later only once that proxy's node is active, which for a standby \
+                 cluster fences a proxy only once that proxy's node is active, which for a standby \
                  is after a failover, and only while the old cluster has no quorum.\n",
                 Vec::from_iter(unfenced.iter().map(|(alias, address)| format!("{alias} ({address})")))
                     .join(", ")

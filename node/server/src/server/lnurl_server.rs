@@ -25,8 +25,8 @@ pub(super) struct LnurlServer {
 }
 
 impl LnurlServer {
-    /// Binds the port if the configuration has a domain. Only configured names make a failure fatal, because version
-    /// 0.7.0 did not need the port without them.
+    /// Binds the port if the configuration has a domain. Only configured names make a failure fatal, because the
+    /// port may stay unused without them.
     pub(super) async fn bind_if_configured(config: &Config) -> Result<Option<TcpListener>, RunError> {
         let payees = config.payees();
         if payees.domain().is_none() {

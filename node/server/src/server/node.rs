@@ -108,20 +108,6 @@ impl Node {
     /// The API's protobuf descriptors are invalid.
     pub fn start(
         config: NodeConfig,
-        keys: Arc<ClusterKeys>,
-        consensus: Arc<dyn Consensus>,
-        readiness: Arc<Readiness>,
-        wiring: NodeWiring,
-    ) -> BoxFuture<'static, Result<Self, String>> {
-        Self::start_with(config, Security::default(), keys, consensus, readiness, wiring)
-    }
-
-    /// Starts all parts like [`Node::start`], with the revocations and paying nodes of `security`.
-    ///
-    /// # Errors
-    /// As for [`Node::start`].
-    pub fn start_with(
-        config: NodeConfig,
         security: Security,
         keys: Arc<ClusterKeys>,
         consensus: Arc<dyn Consensus>,

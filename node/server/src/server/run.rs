@@ -92,15 +92,7 @@ pub enum RunError {
 ///
 /// # Errors
 /// The replica failed to start, hit a fatal error or must be restarted: see [`RunError`].
-pub async fn run(config: Config, disguise: TestOverrides) -> Result<(), RunError> {
-    run_with(config, Security::default(), disguise).await
-}
-
-/// Runs a replica like [`run`], with the settings of the `[security]` section.
-///
-/// # Errors
-/// As for [`run`].
-pub async fn run_with(config: Config, security: Security, disguise: TestOverrides) -> Result<(), RunError> {
+pub async fn run(config: Config, security: Security, disguise: TestOverrides) -> Result<(), RunError> {
     // Install the signal handlers first, so that from here on a signal causes a graceful shutdown.
     let signal = shutdown::on_signal().map_err(|error| RunError::Fatal(error.to_string()))?;
     let mut signal = Box::pin(signal);
@@ -175,7 +167,7 @@ async fn start(
     let open_files = open_files::raise_limit();
     let clients = open_files::clients(open_files);
     let (client_ca, origins) = (client_ca.as_deref(), Origins::of(&config.api));
-    let api = ApiServer::start_with(node.api(), api_listener, &tls, client_ca, clients, origins)
+    let api = ApiServer::start(node.api(), api_listener, &tls, client_ca, clients, origins)
         .map_err(misconfigured)?;
     let mut lnurl = LnurlServer::new(&config, node.issuer(), pages_clock);
     lnurl.serve(lnurl_listener).map_err(|error| RunError::Fatal(error.to_string()))?;

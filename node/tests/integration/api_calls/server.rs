@@ -134,7 +134,7 @@ impl ReplicaApi {
         let is_revoked = Arc::new(|id| id == REVOKED_KEY);
         let admission = Admission::by_macaroon(Bakery::new(keys), is_revoked, Arc::new(FixedClock));
         let routes = ApiRoutes::new(Arc::clone(&context), admission).await.unwrap();
-        let api = ApiServer::start(&routes, listener, &tls, 64, Origins::default()).unwrap();
+        let api = ApiServer::start(&routes, listener, &tls, None, 64, Origins::default()).unwrap();
         Self { context, routes, api, streams }
     }
 }

@@ -148,9 +148,7 @@ async fn member_and_drain_output_matches_the_golden_files() {
     }
     let drained =
         tokio::spawn(server.drains(DrainReport { leader: Some(3), not_done: vec!["links".into()] }));
-    let began = std::time::Instant::now();
     let output = muxcli(&server, &["drain", "--timeout", "20", "--force"]).await;
-    assert!(began.elapsed().as_secs() >= 4, "like 0.8.0, this server does not confirm that it has stopped");
     assert_golden("drain.txt", &output);
     assert!(text(&output.stderr).contains("warning: without replica 1 the cluster has no quorum"));
     assert!(text(&output.stderr).contains("not completed: links"));

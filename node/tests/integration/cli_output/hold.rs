@@ -1,4 +1,4 @@
-//! Tests `muxcli invoice hold` and other invoice options that need a recent replica, mostly against a mock server that
+//! Tests `muxcli invoice hold` and other invoice options, mostly against a mock server that
 //! records its requests.
 
 use super::server::{Server, ServerOptions};
@@ -22,14 +22,11 @@ type RpcResult<T> = Result<Response<T>, Status>;
 struct RecordedRequests {
     adds: Vec<proto::AddInvoiceRequest>,
     settles: Vec<proto::SettleInvoiceRequest>,
-    cancels: Vec<proto::CancelInvoiceRequest>,
 }
 
 #[derive(Clone)]
 struct MockInvoiceService {
     asked: Arc<Mutex<RecordedRequests>>,
-    /// Whether the mock ignores newer request fields, like an older replica.
-    is_old: bool,
 }
 
 fn payment_request(hash: [u8; 32], fallback: bool) -> String {
@@ -60,11 +57,11 @@ impl InvoiceService for MockInvoiceService {
         let request = request.into_inner();
         let given = [&request.payment_hash, &request.preimage].into_iter().find(|bytes| !bytes.is_empty());
         let hash = match given {
-            Some(bytes) if !self.is_old && request.preimage.is_empty() => bytes.as_ref().try_into().unwrap(),
-            Some(bytes) if !self.is_old => Preimage(bytes.as_ref().try_into().unwrap()).payment_hash().0,
+            Some(bytes) if request.preimage.is_empty() => bytes.as_ref().try_into().unwrap(),
+            Some(bytes) => Preimage(bytes.as_ref().try_into().unwrap()).payment_hash().0,
             _ => [9; 32],
         };
-        let has_fallback = !self.is_old && !request.fallback_address.is_empty();
+        let has_fallback = !request.fallback_address.is_empty();
         self.asked.lock().adds.push(request);
         Ok(Response::new(proto::AddInvoiceResponse {
             hash: hash.to_vec().into(),
@@ -85,9 +82,8 @@ impl InvoiceService for MockInvoiceService {
 
     async fn cancel_invoice(
         &self,
-        request: Request<proto::CancelInvoiceRequest>,
+        _: Request<proto::CancelInvoiceRequest>,
     ) -> RpcResult<proto::CancelInvoiceResponse> {
-        self.asked.lock().cancels.push(request.into_inner());
         Ok(Response::new(Default::default()))
     }
 
@@ -124,7 +120,7 @@ struct MockServer {
 }
 
 impl MockServer {
-    async fn start(is_old: bool) -> Self {
+    async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let cert = dir.path().join("api.pem");
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
@@ -132,7 +128,7 @@ impl MockServer {
         let identity = Identity::from_pem(made.cert.pem(), made.signing_key.serialize_pem());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let mock = MockInvoiceService { asked: Arc::default(), is_old };
+        let mock = MockInvoiceService { asked: Arc::default() };
         let asked = Arc::clone(&mock.asked);
         let mut server = tonic::transport::Server::builder()
             .tls_config(ServerTlsConfig::new().identity(identity))
@@ -152,7 +148,7 @@ impl MockServer {
 
 #[tokio::test]
 async fn a_hold_invoice_comes_with_a_preimage_that_settles_it() {
-    let mock = MockServer::start(false).await;
+    let mock = MockServer::start().await;
     let made = mock.muxcli(&["invoice", "hold", "5sat", "-d", "tea", "--json"]).await;
     assert_stderr(&made, "keep the preimage");
     let shown: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
@@ -214,7 +210,7 @@ async fn a_paid_hold_invoice_stays_accepted_until_it_is_settled_with_the_preimag
 
 #[tokio::test]
 async fn invoice_commands_accept_a_supplied_hash_or_preimage() {
-    let mock = MockServer::start(false).await;
+    let mock = MockServer::start().await;
     let (preimage, hash) = ("07".repeat(32), Preimage([7; 32]).payment_hash().to_string());
     let held = mock.muxcli(&["invoice", "hold", "5sat", "--preimage", &preimage]).await;
     assert_golden("invoice_hold.txt", &held);
@@ -234,20 +230,4 @@ async fn invoice_commands_accept_a_supplied_hash_or_preimage() {
         [(hash.clone(), String::new()), (hash, String::new()), (String::new(), preimage)]
     );
     assert_eq!(asked[2].fallback_address, "bcrt1x");
-}
-
-#[tokio::test]
-async fn an_invoice_is_canceled_if_an_older_replica_ignored_the_requested_options() {
-    let mock = MockServer::start(true).await;
-    for arguments in [
-        vec!["hold"],
-        vec!["add", "--preimage", &"07".repeat(32)],
-        vec!["add", "--fallback-address", "bcrt1x"],
-    ] {
-        let refused = mock.muxcli(&[&["invoice"], &arguments[..]].concat()).await;
-        assert!(refused.stdout.is_empty(), "nobody is to pay it");
-        assert!(refused.status.code() == Some(1) && text(&refused.stderr).contains("upgrade it first"));
-        let canceled = mock.asked.lock().cancels.pop().unwrap().payment_request;
-        assert_eq!(canceled, payment_request([9; 32], false));
-    }
 }

@@ -246,9 +246,12 @@ async fn an_upgrade_keeps_the_export_and_reports_the_period_that_was_pruned_befo
         outline(&before.stdout),
         json!([["gap", "", 0], ["received", "", 1_200], ["sent", "n2", -2_003]])
     );
-    assert_stderr(&muxcli(&server, &["ledger", "statement"]).await, "still adding the payments from before an upgrade");
+    assert_stderr(
+        &muxcli(&server, &["ledger", "statement"]).await,
+        "still adding the payments from before an upgrade",
+    );
     let csv = text(&muxcli(&server, &["ledger", "export"]).await.stdout);
-    assert!(csv.lines().next().unwrap().ends_with(r#""payer_note""#), "0.8.0 has no later column: {csv}");
+    assert!(csv.lines().next().unwrap().ends_with(r#""payer_note""#), "{csv}");
 
     server.run(Command::raise_feature_level());
     server.consensus.advance(1);

@@ -68,6 +68,14 @@ struct Script {
 
 async fn respond(State((replica, script)): State<(u8, Arc<Mutex<Script>>)>, request: Request) -> Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
+    if method == "GetState" && !script.lock().replies.contains_key("GetState") {
+        let announce = tower::service_fn(|_: tonic::Request<()>| {
+            let mut response = tonic::Response::new(());
+            muxd_front_node::handshake::announce(response.metadata_mut().as_mut());
+            std::future::ready(Ok::<_, Status>(response))
+        });
+        return Grpc::new(ProstCodec::<(), ()>::default()).unary(announce, request).await.into_response();
+    }
     let service = tower::service_fn(move |_: tonic::Request<()>| {
         let mut script = script.lock();
         script.calls.push((replica, method.clone()));
@@ -303,4 +311,17 @@ async fn the_completion_script_has_the_payment_commands() {
     assert!(
         ["--fee-limit", "--per-day", "--former-replicas-stopped"].iter().all(|flag| script.contains(flag))
     );
+}
+
+#[tokio::test]
+async fn a_replica_that_is_older_than_the_previous_release_gets_no_request() {
+    for (version, is_accepted) in [("0.9.0", false), ("0.10.0", true)] {
+        let status = mux_proto::mux::v1::GetStatusResponse { version: version.into(), ..Default::default() };
+        let replies = [("GetState", vec![reply(&())]), ("GetStatus", vec![reply(&status)])];
+        let (output, calls) = scripted(&["invoice", "add", "5sat"], replies).await;
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(calls.iter().any(|(_, method)| method == "AddInvoice"), is_accepted, "{calls:?}");
+        assert_eq!(error.contains("is older than version"), !is_accepted, "{error}");
+        assert_eq!(output.status.code(), Some(1), "{error}");
+    }
 }

@@ -81,34 +81,6 @@ async fn receipts_survive_a_reload_a_takeover_and_a_replica_that_leaves() {
 }
 
 #[tokio::test]
-async fn a_link_owner_that_writes_no_receipts_opens_a_gap_before_its_first_settle() {
-    let (node, proxy) = start().await;
-    let mut replica = ReplicaStream::open(connect(&proxy, &node).await).await;
-    replica.hear().await.unwrap();
-    let claim = |at, writes_receipts| SitRequest {
-        word: Some(sit_request::Word::Claim(at)),
-        receipt: None,
-        writes_receipts,
-        decision: None,
-    };
-    for request in [claim(0, false), claim(7, true)] {
-        replica.requests.send(request).await.unwrap();
-    }
-    control(&node).await.add_htlc(virtual_htlc(1, 800)).await.unwrap();
-    let word = Some(sit_request::Word::Answer(answer_to(&replica.next_htlc().await, Settle, 1)));
-    replica
-        .requests
-        .send(SitRequest { word, receipt: Some(receipt(1)), ..Default::default() })
-        .await
-        .unwrap();
-    wait(&node, |state| state.last_outcome_seq == 1).await;
-    let has_gap = || async { read(&proxy, &node).await.1.contains(&Kind::NoReceipt).then_some(()) };
-    assert_eq!(has_gap().await, None);
-    replica.requests.send(claim(8, false)).await.unwrap();
-    until("the gap is open", TIMEOUT, has_gap).await.unwrap();
-}
-
-#[tokio::test]
 async fn only_a_settle_on_the_clusters_listener_needs_a_receipt() {
     let (node, proxy) = start().await;
     for (n, listener, htlc) in

@@ -117,7 +117,6 @@ pub struct Entry {
     pub for_secs: u64,
     pub matcher: &'static str,
     pub query: &'static str,
-    pub old_query: &'static str,
     pub outside_query: Option<(&'static str, &'static str)>,
     areas: &'static [Area],
 }
@@ -144,7 +143,6 @@ impl Entry {
             for_secs: 0,
             matcher: "",
             query: "",
-            old_query: "",
             outside_query: None,
             areas,
         }
@@ -201,11 +199,6 @@ impl Entry {
     /// Adds PromQL for what no check sees, such as an absent process or a trend.
     pub(super) const fn query(self, query: &'static str) -> Self {
         Self { query, ..self }
-    }
-
-    /// Adds the PromQL of version 0.8.0, which applies while a replica lacks the gauge.
-    pub(super) const fn old_query(self, old_query: &'static str) -> Self {
-        Self { old_query, ..self }
     }
 
     /// Adds PromQL for the metrics of a proxy or a CronJob, whose alert has that object's labels. While it has a

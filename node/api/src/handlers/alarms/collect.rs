@@ -95,12 +95,11 @@ pub(in crate::handlers) async fn add_findings(
     all
 }
 
-/// Adds each reported finding once. A replica before version 0.9.0 sends no areas and no subject, so its copy is the
-/// last choice.
+/// Adds each reported finding once. A copy that its replica does not expect takes precedence.
 fn add_reported(all: &mut Vec<Finding>, reports: &Reports) {
     let mut reported: Vec<_> =
         reports.values().flat_map(|report| Finding::decode(&report.alarms, &report.unchecked)).collect();
-    reported.sort_by_key(|finding| (finding.alarm.areas.is_empty(), finding.alarm.expected));
+    reported.sort_by_key(|finding| finding.alarm.expected);
     for new in reported {
         if !all.iter().any(|one| one.alarm.name == new.alarm.name && one.alarm.summary == new.alarm.summary) {
             all.push(new);
@@ -168,12 +167,12 @@ mod tests {
     use mux_proto::mux::v1::Alarm;
 
     #[test]
-    fn reports_of_older_and_newer_replicas_count_and_a_shared_finding_keeps_its_subject() {
+    fn an_unknown_finding_counts_and_a_shared_one_is_listed_once() {
         let bare = |name: &str| Alarm { name: name.into(), critical: true, ..Alarm::default() };
         let report = |alarms| RelayResponse { alarms, ..RelayResponse::default() };
         let own = [disks::DATA_LOST.raise(String::new()).about_replica(2)];
         let reports = [
-            (1, report(vec![bare("MuxDataLost"), bare("MuxUnknown")])),
+            (1, report([Finding::encode(&own).0, vec![bare("MuxUnknown")]].concat())),
             (2, report(Finding::encode(&own).0)),
         ];
         let mut all = Vec::new();

@@ -1,17 +1,12 @@
 //! One result of a check.
 
-use super::areas::{backups, replicas};
 use super::catalogue::{Area, Entry, Label, Severity};
 use mux_proto::mux::v1::{Alarm, GetOverviewResponse};
 use mux_raft::types::ReplicaId;
 use std::time::Duration;
 
-/// `muxcli doctor` of version 0.8.0 exits with 3 for any other name in a response's `unchecked`.
-const OPTIONAL_IN_0_8: [&str; 4] = ["MuxZonesUnset", "MuxProxyAbsent", "MuxJournalAbsent", "MuxBackupAbsent"];
-
 /// An alarm, or a check that could not be made. Only an [`Entry`] raises one.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Finding {
     pub severity: Severity,
     pub alarm: Alarm,
@@ -22,15 +17,15 @@ pub struct Finding {
 impl Entry {
     /// Raises a finding. The summary gives the effect, and then the cause.
     pub fn raise(&self, summary: String) -> Finding {
-        let mut alarm =
-            Alarm { name: self.name.to_owned(), summary, remedy: self.remedy.to_owned(), ..Alarm::default() };
-        self.classify(&mut alarm);
+        let alarm = Alarm {
+            name: self.name.to_owned(),
+            summary,
+            remedy: self.remedy.to_owned(),
+            areas: self.areas().into_iter().map(|area| area.name().to_owned()).collect(),
+            strict_only: self.is_optional,
+            ..Alarm::default()
+        };
         Finding { severity: self.severity, alarm, age: Duration::ZERO }
-    }
-
-    fn classify(&self, alarm: &mut Alarm) {
-        alarm.areas = self.areas().into_iter().map(|area| area.name().to_owned()).collect();
-        alarm.strict_only = self.is_optional;
     }
 }
 
@@ -83,28 +78,15 @@ impl Finding {
         self.alarm.areas.iter().any(|name| name == area.name())
     }
 
-    /// Returns the findings in an overview, the most serious first. Adds what a replica before version 0.9.0 omits.
+    /// Returns the findings in an overview, the most serious first.
     pub fn all_of(overview: &GetOverviewResponse) -> Vec<Self> {
         let mut all = Self::decode(&overview.alarms, &overview.unchecked);
-        for finding in all.iter_mut().filter(|finding| finding.alarm.areas.is_empty()) {
-            if let Some(entry) = Entry::named(&finding.alarm.name) {
-                entry.classify(&mut finding.alarm);
-            }
-        }
-        if overview.checked_at_ms == 0 {
-            let summary = "The queried replica is older than 0.8.0, and makes only some of the checks.";
-            let finding = replicas::REPLICA_UNCHECKED.raise(summary.into());
-            all.push(finding.remedy("Upgrade it, or query another replica."));
-        }
-        let is_of_backups = |one: &Self| one.is(&backups::BACKUP_OLD) || one.is(&backups::BACKUP_ABSENT);
-        if overview.last_backup_ms == Some(0) && !all.iter().any(is_of_backups) {
-            all.push(backups::absent());
-        }
         all.sort_by_key(|finding| finding.severity);
         all
     }
 
-    /// Reads the two lists of a response, which may have names that this version does not know.
+    /// Reads the two lists of a response, which may have names that this version does not know. A replica of 0.10.0
+    /// lists most `strict_only` findings as alarms.
     pub(super) fn decode(alarms: &[Alarm], unchecked: &[Alarm]) -> Vec<Self> {
         let finding =
             |alarm: &Alarm| Self { severity: Severity::Unchecked, alarm: alarm.clone(), age: Duration::ZERO };
@@ -114,13 +96,11 @@ impl Finding {
         alarms.chain(unchecked.iter().map(finding)).collect()
     }
 
-    /// Returns the two lists of a response. What counts only with `--strict` is a warning for a client of version 0.8.0.
+    /// Returns the two lists of a response.
     pub(super) fn encode(findings: &[Self]) -> (Vec<Alarm>, Vec<Alarm>) {
         let (mut alarms, mut unchecked) = (Vec::new(), Vec::new());
         for Self { severity, alarm, .. } in findings {
-            let is_unchecked = *severity == Severity::Unchecked
-                && (!alarm.strict_only || OPTIONAL_IN_0_8.contains(&alarm.name.as_str()));
-            let list = if is_unchecked { &mut unchecked } else { &mut alarms };
+            let list = if *severity == Severity::Unchecked { &mut unchecked } else { &mut alarms };
             list.push(Alarm { critical: *severity == Severity::Critical, ..alarm.clone() });
         }
         (alarms, unchecked)
@@ -132,9 +112,10 @@ mod tests {
     use super::*;
     use crate::handlers::alarms::AlarmHistory;
     use crate::handlers::alarms::areas::configuration::{VERSIONS_DIFFER, ZONES_UNSET};
+    use crate::handlers::alarms::areas::replicas;
 
     #[test]
-    fn an_expected_finding_is_a_warning_for_an_old_client_and_unchecked_for_a_new_one() {
+    fn an_expected_finding_is_unchecked() {
         let mut found = [
             VERSIONS_DIFFER.raise(String::new()).expected(true),
             ZONES_UNSET.raise(String::new()),
@@ -142,8 +123,7 @@ mod tests {
         ];
         AlarmHistory::default().review(&mut found, Duration::ZERO);
         let (alarms, unchecked) = Finding::encode(&found);
-        assert!(alarms[0].name == "MuxVersionsDiffer" && !alarms[0].critical, "{alarms:?}");
-        assert_eq!((alarms.len(), unchecked.len()), (1, 2));
+        assert_eq!((alarms.len(), unchecked.len()), (0, 3));
         assert_eq!(Finding::decode(&alarms, &unchecked), found);
     }
 }

@@ -98,8 +98,6 @@ struct Series {
 }
 
 impl Series {
-    /// A finding from a replica before version 0.9.0 has no area, and so gets no series. It also lacks the labels that
-    /// alerts have, so the rules read that replica's own metrics instead.
     fn update(
         &mut self,
         findings: &[Finding],

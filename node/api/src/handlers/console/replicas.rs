@@ -21,7 +21,7 @@ use muxd_replica::webhook::LatestFailures;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The time for one replica's response, so that a paused replica does not hide the others.
 pub(in crate::handlers) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(700);
@@ -29,8 +29,7 @@ pub(in crate::handlers) const RESPONSE_TIMEOUT: Duration = Duration::from_millis
 /// The time for a drain: its default time limit and a margin.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// Calls every member, including this replica, and returns the responses that arrive in time. An older version does
-/// not know these calls, so its response is empty.
+/// Calls every member, including this replica, and returns the responses that arrive in time.
 pub(in crate::handlers) async fn call_all(
     context: &Context,
     call: Call,
@@ -38,7 +37,6 @@ pub(in crate::handlers) async fn call_all(
     let members: Vec<_> = context.consensus.status().borrow().members.keys().copied().collect();
     let call_one = async |id| match timeout(RESPONSE_TIMEOUT, call_one(context, id, call.clone())).await {
         Ok(Ok(response)) => Some((id, response)),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Some((id, RelayResponse::default())),
         _ => None,
     };
     join_all(members.into_iter().map(call_one)).await.into_iter().flatten().collect()
@@ -77,9 +75,6 @@ pub(super) async fn drain(context: &Context, id: ReplicaId) -> Result<DrainRespo
     let response = timeout(DRAIN_TIMEOUT, call_one(context, id, Call::Drain(DrainRequest::default()))).await;
     match response {
         Ok(Ok(response)) => Ok(response.drained.unwrap_or_default()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Err(Status::failed_precondition(format!(
-            "replica {id} runs an older version: use `muxcli drain` with its address"
-        ))),
         Ok(Err(status)) => Err(Status::new(status.code(), format!("replica {id}: {}", status.message()))),
         Err(_) => Err(Status::aborted(format!("outcome unknown: replica {id} did not respond in time"))),
     }

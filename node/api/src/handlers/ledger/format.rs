@@ -36,7 +36,7 @@ const COLUMNS: [&str; 21] = [
     "preimage",
 ];
 
-/// The number of columns in version 0.8.0. An export of events keeps them, because such a replica may continue it.
+/// The number of columns in an export of events, which the ledger has not booked.
 const EVENT_COLUMNS: usize = 17;
 
 enum Field<'a> {

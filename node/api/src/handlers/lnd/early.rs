@@ -80,7 +80,7 @@ pub(super) async fn until_journaled(context: &Context, mut settlements: Vec<(u64
     let check = async move {
         let (entry, covered) =
             consensus.state().read(|state| (state.applied().index, state.last_indexes().1));
-        // Proxies before version 0.9.0 can never confirm it, which is reported as a guarantee that does not hold.
+        // Nodes without a proxy can never confirm it, which is reported as a guarantee that does not hold.
         let cannot_confirm =
             |view: &FrontNodeView| view.client.is_some() && matches!(view.fence, FenceView::Absent);
         if timeout(CHECK_MAX, until_copied(&links, entry)).await.is_ok()

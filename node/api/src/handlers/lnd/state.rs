@@ -17,7 +17,9 @@ pub(super) type StateStream = ReceiverStream<Result<lnrpc::SubscribeStateRespons
 
 pub(super) fn get_state(context: &Context) -> Response<lnrpc::GetStateResponse> {
     let state = state(&context.consensus.status().borrow());
-    Response::new(lnrpc::GetStateResponse { state: state.into() })
+    let mut response = Response::new(lnrpc::GetStateResponse { state: state.into() });
+    muxd_front_node::handshake::announce(response.metadata_mut().as_mut());
+    response
 }
 
 /// `lnrpc.State/SubscribeState`: sends the current state, then each change.

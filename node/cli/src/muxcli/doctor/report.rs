@@ -60,9 +60,7 @@ impl Report {
                 "Run `muxcli status` with each address to find it, and follow the remedy that it gives.";
             report.findings.push(finding.remedy(remedy).critical(false));
         }
-        let best = overviews
-            .into_iter()
-            .min_by_key(|one| (!one.quorum, one.checked_at_ms == 0, one.unchecked.len()));
+        let best = overviews.into_iter().min_by_key(|one| (!one.quorum, one.unchecked.len()));
         if let Some(overview) = best {
             report.findings.extend(Finding::all_of(&overview));
             report.overview = overview;
@@ -157,6 +155,7 @@ impl Report {
 mod tests {
     use super::*;
     use mux_proto::mux::v1::{Alarm, Headline};
+    use muxd_api::handlers::alarms::Entry;
 
     #[test]
     fn an_outage_without_a_critical_finding_fails_and_names_its_cause() {
@@ -171,7 +170,9 @@ mod tests {
     }
 
     fn named(name: &str, critical: bool) -> Vec<Alarm> {
-        vec![Alarm { name: name.into(), critical, ..Alarm::default() }]
+        let unknown = Alarm { name: name.into(), ..Alarm::default() };
+        let alarm = Entry::named(name).map_or(unknown, |entry| entry.raise(String::new()).alarm);
+        vec![Alarm { critical, ..alarm }]
     }
 
     #[test]
@@ -196,7 +197,7 @@ mod tests {
         let upgrading =
             Alarm { areas: vec!["versions".into()], expected: true, strict_only: true, ..Alarm::default() };
         for (responses, codes, area, result) in [
-            (vec![backup(0, vec![])], [0, 3], "backups", "unchecked"),
+            (vec![unchecked("MuxBackupAbsent")], [0, 3], "backups", "unchecked"),
             (vec![backup(0, named("MuxBackupOld", false))], [0, 1], "backups", "warning"),
             (vec![backup(1, vec![])], [0, 0], "backups", "ok"),
             (vec![Ok(healthy())], [0, 0], "disks", "ok"),
@@ -217,7 +218,6 @@ mod tests {
             (vec![backup(1, named("MuxOfALaterVersion", true))], [1, 1], "backups", "ok"),
             (vec![unchecked("MuxZonesUnset")], [0, 3], "zones", "unchecked"),
             (vec![unchecked("MuxNodeUnchecked")], [3, 3], "journals", "unchecked"),
-            (vec![Ok(GetOverviewResponse { checked_at_ms: 0, ..healthy() })], [3, 3], "backups", "unchecked"),
             (vec![Err(Failure::Refused("permission denied".into()))], [3, 3], "nodes", "unchecked"),
         ] {
             let report = Report::of(&[], responses).unwrap();

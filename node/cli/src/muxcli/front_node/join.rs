@@ -15,8 +15,7 @@ use muxd_front_node::join::JoinFile;
 use serde_json::json as value;
 use tonic::{Code, Status};
 
-const PAYING_MACAROON_UNUSED: &str = "the file's paying macaroon was not used. That needs replicas of version 0.9.0 or \
-                                      later, and either --config or the macaroon from `muxd bake-budget-admin`";
+const PAYING_MACAROON_UNUSED: &str = "the file's paying macaroon was not used. That needs --config or the macaroon from `muxd bake-budget-admin`";
 
 pub(super) async fn join(
     client: &mut Client,
@@ -67,10 +66,10 @@ async fn send(
         node: Some(node.clone()),
         paying_macaroon: paying_macaroon.unwrap_or_default().into(),
     })?;
-    let is_denied = |status: &Status| matches!(status.code(), Code::PermissionDenied | Code::Unimplemented);
+    let is_denied = |status: &Status| status.code() == Code::PermissionDenied;
     if !has_paying {
         let mut answer = client.joins().join_front_node(client.request(node)).await;
-        if answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+        if answer.as_ref().is_err_and(is_denied) {
             let second = client.definitions().join_paying_node(privileged).await;
             if !second.as_ref().is_err_and(is_denied) {
                 answer = second;

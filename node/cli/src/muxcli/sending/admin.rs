@@ -68,7 +68,6 @@ pub(super) async fn resolve(
             )));
         }
         let preimage = preimage.0.to_vec().into();
-        // An older replica refuses this outcome. It would ignore a separate field, and record the whole amount.
         match args.settled {
             Some(settled) => Outcome::PartlySettled(PartlySettled { preimage, sent_msat: settled.0 }),
             None => Outcome::Preimage(preimage),

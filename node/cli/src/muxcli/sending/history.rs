@@ -35,8 +35,7 @@ pub(super) async fn list(client: &mut Client, args: &PaymentListArgs, as_json: b
     };
     let from_ms = args.from.as_ref().map_or(0, |period| period.start);
     let to_ms = args.to.as_ref().map_or(0, |period| period.end.max(1));
-    let period = from_ms..if to_ms == 0 { u64::MAX } else { to_ms };
-    if period.is_empty() {
+    if to_ms != 0 && from_ms >= to_ms {
         return Err(Failure::Usage("the period is empty: --from must be before --to".into()));
     }
     let (mut left, mut before_index) = (args.limit, args.before.unwrap_or(0));
@@ -53,14 +52,6 @@ pub(super) async fn list(client: &mut Client, args: &PaymentListArgs, as_json: b
             ..Default::default()
         };
         let page = client.call(CallEffect::Reads, request, SendingApi::list_outgoing_payments).await?;
-        let is_wanted = |one: &OutgoingPayment| {
-            period.contains(&one.created_at_ms) && (args.app.is_none() || !one.application.is_empty())
-        };
-        if !page.payments.iter().all(is_wanted) {
-            return Err(Failure::Refused(
-                "this replica ignores --from, --to and --app: upgrade it first".into(),
-            ));
-        }
         left = left.saturating_sub(u32::try_from(page.payments.len()).unwrap_or(u32::MAX));
         before_index = page.next_before_index;
         let text = match &mut listed {

@@ -127,12 +127,6 @@ fn a_wildcard_binding_is_reached_on_loopback_and_a_websocket_is_skipped() {
     }
 }
 
-#[tokio::test]
-async fn a_refusal_by_an_older_plugin_is_reported_with_advice_to_upgrade() {
-    let refusal = Status::unavailable(format!("the plugin does not permit {RECEIVE_METHOD}"));
-    assert_eq!(explained(async { Err::<(), _>(refusal) }).await.unwrap_err().0, OLD_PLUGIN);
-}
-
 #[tokio::test(start_paused = true)]
 async fn peers_channels_and_nodes_are_read_from_clns_list_calls() {
     let (net, _lightningd) = start(json!([])).await;

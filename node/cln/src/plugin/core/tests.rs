@@ -184,19 +184,13 @@ fn a_proxy_can_neither_spend_nor_touch_other_plugins_data() {
 }
 
 #[test]
-fn connect_events_name_the_peer_only_for_a_proxy_that_requested_it() {
+fn connect_events_name_the_peer() {
     let (mut plugin, peer) = (Plugin::default(), mux_machine::types::NodePubkey([2; 33]));
-    for (request, expected) in
-        [(ToPlugin::NamePeers, Event::PeerChanged(peer)), (ToPlugin::Ping, Event::ChannelsChanged)]
-    {
-        let proxy = intercept(&mut plugin);
-        plugin.handle_proxy(proxy, &frame(&request));
-        plugin.handle_lightningd(
-            &json!({ "method": "connect", "params": { "connect": { "id": peer } } }).to_string(),
-        );
-        assert_eq!(outputs(&mut plugin).2, [expected]);
-        plugin.disconnect(proxy);
-    }
+    intercept(&mut plugin);
+    plugin.handle_lightningd(
+        &json!({ "method": "connect", "params": { "connect": { "id": peer } } }).to_string(),
+    );
+    assert_eq!(outputs(&mut plugin).2, [Event::PeerChanged(peer)]);
 }
 
 #[test]

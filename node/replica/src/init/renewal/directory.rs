@@ -274,7 +274,7 @@ impl ClusterDirectory {
             ensure!(raft.is_issued_by(own), "the replica has a certificate from the old Raft CA");
             let content = Zeroizing::new(read(&self.path.join(KEY_FILE))?);
             let sealed = OneTimeKey::seal(&message.one_time_key, content.as_bytes());
-            let sealed = sealed.context("the replica's report has no one-time key: upgrade the replica")?;
+            let sealed = sealed.context("the replica's report has no one-time key")?;
             return Ok(CertificateOrder { credential_keys: sealed.into(), ..order });
         }
         let Step::Renew { switches_api } = step else {

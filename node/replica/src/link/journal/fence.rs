@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval for an endpoint without a fence, whose proxy may be upgraded without closing the connection.
+/// The interval for a node without a proxy, at which only the suspension is updated.
 const ABSENT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a refusal counts if the proxy has not repeated it.
@@ -27,7 +27,7 @@ pub enum FenceView {
     /// The replica is not connected, or the proxy has not responded yet.
     #[default]
     Unknown,
-    /// There is no proxy, or it is older than 0.9.0.
+    /// There is no proxy.
     Absent,
     Present(Box<FenceStatus>),
 }

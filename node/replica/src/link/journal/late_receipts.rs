@@ -105,7 +105,6 @@ impl<'a> LateReader<'a> {
     /// Returns whether the proxy has a head that is older than the restored state, and not in its history.
     async fn is_of_abandoned_branch(&self, receipts: &JournalStatus) -> Result<bool, JournalError> {
         let Some(key) = &self.source.key else { return Ok(false) };
-        // A proxy before version 0.9.0 has no copy of the Raft log.
         let log = self.client.append_log(AppendLogRequest::default()).await.ok();
         let heads = newest_heads(self.client, (key, &self.source.node), receipts, log.as_ref()).await?;
         let is_earlier = |head: &&Head| {

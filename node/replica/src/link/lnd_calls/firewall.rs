@@ -45,11 +45,9 @@ pub(crate) async fn distribute_rules(client: &LndClient, consensus: &dyn Consens
                 }
                 // This replica lags behind another one.
                 Ok(false) => sleep(RETRY).await,
-                // Without any rules, there is nothing to miss for a proxy that is too old to have a firewall.
-                Err(_) if revision == 0 => sent = Some((revision, Instant::now())),
                 Err(error) => {
                     if logged_errors.is_news(&error.to_string()) {
-                        tracing::warn!(front_node = alias, %error, "cannot send the firewall rules to the proxy, which must be version 0.7.0 or later; retrying");
+                        tracing::warn!(front_node = alias, %error, "cannot send the firewall rules to the proxy; retrying");
                     }
                     sleep(RETRY).await;
                 }

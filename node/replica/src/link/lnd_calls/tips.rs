@@ -81,12 +81,7 @@ impl TipTracker {
         hash.reverse();
         let block_at = Duration::from_secs(u64::try_from(info.best_header_timestamp).unwrap_or(0));
         (self.is_synced, self.blocks_since_info) = (info.synced_to_chain, 0);
-        // The CLN proxy of 0.7.0 reports no time.
-        let age = if info.synced_to_chain && block_at.is_zero() {
-            Duration::ZERO
-        } else {
-            unix.saturating_sub(block_at)
-        };
+        let age = unix.saturating_sub(block_at);
         self.is_old = !info.synced_to_chain && self.old_after.is_some_and(|old_after| age > old_after);
         self.recent_until = now.saturating_add(self.old_after.unwrap_or_default().saturating_sub(age));
         self.seen(info.block_height, hash, now)

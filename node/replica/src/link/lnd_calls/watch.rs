@@ -7,7 +7,7 @@
 
 use super::channels::follow_channels;
 use super::tips::TipTracker;
-use crate::link::backoff::{Backoff, jitter};
+use crate::link::backoff::{jitter, reconnect_backoff};
 use crate::link::reach::ListedChannel;
 use crate::link::{ChannelSums, LinkTiming};
 use mux_proto::lnrpc::GetInfoResponse;
@@ -98,21 +98,28 @@ pub(crate) async fn watch(
     (network, clock): (&str, Arc<dyn Clock>),
     updates: mpsc::Sender<FrontNodeUpdate>,
 ) {
-    let mut backoff = Backoff::new(timing);
+    let mut backoff = reconnect_backoff(timing);
     let tips = Mutex::new(TipTracker::new(network));
     let chain = ChainState { tips, hears_blocks: AtomicBool::new(false), began: Instant::now(), clock };
     loop {
-        let error = match dialer.attach().await {
+        let attach = async {
+            let attached = dialer.attach().await?;
+            // A refused proxy gets no response from this replica, so its node keeps the HTLCs that it holds.
+            attached.client.check_proxy_version().await?;
+            Ok(attached)
+        };
+        let error = match Box::pin(attach).await {
             Ok(attached) => {
                 backoff.reset();
                 Box::pin(watch_connection(attached, (dialer, &chain), timing, &updates)).await
             }
             Err(error) => error,
         };
-        if matches!(error, LndError::Refused(_)) {
+        let is_refused = matches!(error, LndError::Refused(_));
+        if is_refused {
             dialer.doubt();
         }
-        let pause = jitter(backoff.failed(&error));
+        let pause = jitter(backoff.failed(is_refused));
         if updates.send(FrontNodeUpdate::Lost(error)).await.is_err() {
             return;
         }

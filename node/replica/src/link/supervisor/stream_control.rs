@@ -32,18 +32,13 @@ impl Supervisor {
         self.assigned_since =
             if assigned { self.assigned_since.or_else(|| Some(Instant::now())) } else { None };
         if self.is_shared() {
-            self.steer_shared(LinkAssignment {
-                at,
-                is_assigned: assigned,
-                owner,
-            });
+            self.steer_shared(LinkAssignment { at, is_assigned: assigned, owner });
             return self.hand_over_if_draining(assigned);
         }
         let voter = self.raft.members.get(&self.raft.id).is_some_and(|member| member.voter);
         // A takeover that started with a quorum continues during an election, because the failed owner may have been
         // the leader.
-        let may_follow =
-            voter && !assigned && (self.raft.quorum || self.take_over.is_some());
+        let may_follow = voter && !assigned && (self.raft.quorum || self.take_over.is_some());
         // Do not take over before the preflight checks pass if the leader has assigned another live replica: this
         // replica cannot handle HTLCs for the virtual node yet, and the assigned one may be able to.
         let follows = assigned_to.is_some_and(|to| Some(to) != owner && !self.gone.contains(&to));
@@ -67,8 +62,7 @@ impl Supervisor {
         if !self.raft.quorum && desired == DesiredStreamState::Closed {
             self.take_over = None;
         }
-        // Keep the stream until the successor tries to open it. If the successor
-        // has crashed, the leader assigns another.
+        // Keep the stream until the successor tries to open it. If the successor has crashed, the leader assigns another.
         let follows = assigned_to.filter(|_| self.raft.quorum);
         self.wake_at = None;
         match (desired, self.stream.is_some()) {

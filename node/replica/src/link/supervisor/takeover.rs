@@ -35,8 +35,8 @@ const SLOW_RETRY: Duration = Duration::from_millis(25);
 /// leader has replaced a successor that cannot reach LND.
 pub(super) const KEEP_FOR: Duration = Duration::from_secs(4);
 
-/// Time that a former owner keeps its stream if the successor cannot announce its attempts, for example because it runs
-/// an older version. The successor has usually started trying by then.
+/// Time that a former owner keeps its stream if the successor cannot announce its attempts. The
+/// successor has usually started trying by then.
 pub(super) const LET_GO_AFTER: Duration = Duration::from_millis(6);
 
 /// Interval at which a refused successor notifies the former owner that it is waiting.

@@ -430,7 +430,7 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "mux_guarantee_off",
         &["cause"],
-        "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off`, \
+        "1 while a guarantee does not hold on this replica, by cause: `permission`, `force_close_off`, \
          `no_proxy`, `no_journal`, `no_fence`, `node_version` or `key_rotation`. `muxcli status` gives the remedy",
     ),
     gauge(
@@ -686,7 +686,7 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "mux_proxy_probing_standbys",
         &[],
-        "`muxd proxy`: standby processes that would kill this process if it froze. 0 if the standby is in another container or older than 0.9.0",
+        "`muxd proxy`: standby processes that would kill this process if it froze. 0 if the standby is in another container",
     ),
     histogram(
         "mux_proxy_added_seconds",

@@ -1,9 +1,9 @@
 //! Zones, versions and settings.
 
-use mux_raft::machine::level::FLOOR;
 use super::steps::{AFTER_RESTORE, wait_doctor};
 use crate::case::Case;
 use crate::support::{SOON, TestCluster};
+use mux_raft::machine::level::FLOOR;
 
 const OWN_NETWORKS: &str = "\n[webhooks]\nallow = [\"10.0.0.0/8\"]\n";
 
@@ -48,9 +48,7 @@ pub(super) fn a_hold_raises_feature_level_held() -> Case {
         .check(async |world| {
             wait_doctor(world, 0, "EXPECTED MuxFeatureLevelHeld").await;
             let status = world.cli(0, &["status"]).await;
-            for text in
-                ["14; held by replica 2", "possible, to 0.10.0", "To finalise"]
-            {
+            for text in ["14; held by replica 2", "possible, to 0.10.0", "To finalise"] {
                 assert!(status.contains(text), "{text}: {status}");
             }
         })

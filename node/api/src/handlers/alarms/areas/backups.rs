@@ -27,10 +27,6 @@ entries! {
             r#"label_join(label_replace(time() - max by (namespace, cronjob) (
             kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}) > 86400,
             "mux_cluster", "$1", "cronjob", "(.+?)(-mux)?-backup"), "mux_cluster", "/", "namespace", "mux_cluster")"#,
-        )
-        .old_query(
-            r#"max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
-            and on (job) mux_ready{namespace=""} offset 1d"#,
         );
 
     RESTORE_INCOMPLETE = Entry::warning(
@@ -39,8 +35,7 @@ entries! {
         "Start the proxies that are down. For each gap that stays in `muxcli status`, reconcile your applications, and \
          then run `muxcli restore accept --gaps`.",
     )
-    .alert(5 * MINUTE, &[], "{job}: the restore may have missed payments; reconcile them and accept the gaps")
-    .old_query("max by (job, namespace) (mux_restore_gaps) > 0");
+    .alert(5 * MINUTE, &[], "{job}: the restore may have missed payments; reconcile them and accept the gaps");
 
     RECOVERY_FILE_OUTDATED = Entry::warning(
         "MuxRecoveryFileOutdated",
@@ -51,7 +46,7 @@ entries! {
 
     BACKUP_ABSENT = Entry::unchecked("MuxBackupAbsent", &[Area::Backups], &[], SCHEDULE_BACKUP).optional();
 
-    BACKUP_UNCHECKED = Entry::unchecked("MuxBackupUnchecked", &[Area::Backups], &[], "Start or upgrade those replicas, or take a backup.");
+    BACKUP_UNCHECKED = Entry::unchecked("MuxBackupUnchecked", &[Area::Backups], &[], "Start those replicas, or take a backup.");
 }
 
 pub(super) const CHECKS: &[Check] = &[
@@ -103,7 +98,7 @@ fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64, interval_ms: Optio
 }
 
 /// A new cluster raises no alarm for a day, but it has not passed the check either.
-pub(in crate::handlers::alarms) fn absent() -> Finding {
+fn absent() -> Finding {
     BACKUP_ABSENT
         .raise("A restore may be impossible, because no verified backup has been recorded yet.".into())
 }

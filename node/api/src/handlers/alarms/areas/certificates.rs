@@ -22,8 +22,7 @@ entries! {
     )
     .needs(&[Need::Reports])
     .alert(HOUR, &[Label::Certificate], "{job}: certificate {certificate} expires within 14 days, or has expired")
-    .query("min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) < time()")
-    .old_query("min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) - time() < 14 * 86400");
+    .query("min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) < time()");
 
     CERTIFICATE_EXPIRED = Entry::critical("MuxCertificateExpired", &[Area::Certificates], RENEW_ALL)
         .needs(&[Need::Reports])
@@ -35,8 +34,7 @@ entries! {
         "Correct the file that its log output names.",
     )
     .needs(&[Need::Reports])
-    .alert_of_each_replica(0, "{job}: {instance} cannot load a new certificate or macaroon")
-    .old_query("increase(mux_reload_failures_total[10m]) > 0");
+    .alert_of_each_replica(0, "{job}: {instance} cannot load a new certificate or macaroon");
 
     CREDENTIAL_KEY_MISSING = Entry::critical("MuxCredentialKeyMissing", &[Area::Certificates], KEY_REMEDY)
         .needs(&[Need::Reports])

@@ -10,12 +10,7 @@ pub(super) const CORRECT_CLOCK: &str =
 entries! {
     CLOCK_WRONG = Entry::warning("MuxClockWrong", &[Area::Clocks], CORRECT_CLOCK)
         .needs(&[Need::Quorum, Need::Reports])
-        .alert(5 * MINUTE, &[Label::Replica], "{job}: the clock of replica {peer} is wrong")
-        .old_query(
-            "(max by (job, namespace, peer) (mux_raft_clock_differs) > 0)
-            * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
-            or on (job, namespace, peer) (max by (job, namespace, peer) (mux_raft_clock_differs) > 0)",
-        );
+        .alert(5 * MINUTE, &[Label::Replica], "{job}: the clock of replica {peer} is wrong");
 
     TIME_WRONG = Entry::warning(
         "MuxTimeWrong",

@@ -7,11 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 entries! {
     ZONE_MAJORITY = Entry::warning("MuxZoneMajority", &[Area::Zones], "Move a replica to another zone.")
         .needs(&[Need::Quorum])
-        .alert(5 * MINUTE, &[Label::Zone], "{job}: zone {zone} holds a majority of the voters, so losing it would stop the cluster")
-        .old_query(
-            "max by (job, namespace, zone) (mux_zone_voters
-            > on (job, namespace, instance) group_left () (mux_raft_voters > 1 and mux_raft_has_quorum == 1) / 2)",
-        );
+        .alert(5 * MINUTE, &[Label::Zone], "{job}: zone {zone} holds a majority of the voters, so losing it would stop the cluster");
 
     ZONES_UNSET = Entry::unchecked("MuxZonesUnset", &[Area::Zones], &[], "Set the zone of each replica with `muxcli settings --zone ID=ZONE`.")
         .optional();
@@ -27,8 +23,7 @@ entries! {
 
     VERSIONS_DIFFER = Entry::warning("MuxVersionsDiffer", &[Area::Versions], "Finish the upgrade, or roll it back.")
         .needs(&[Need::Reports])
-        .alert(4 * HOUR, &[], "{job}: replicas have been running different versions for 4 hours")
-        .old_query("count by (job, namespace) (count by (job, namespace, version) (mux_build_info)) > 1");
+        .alert(4 * HOUR, &[], "{job}: replicas have been running different versions for 4 hours");
 
     // The wait covers a rolling restart.
     CONFIGURATION_DIFFERS = Entry::warning(
@@ -206,14 +201,8 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_the_key_and_the_replicas_but_not_one_that_lags_or_is_older() {
-        let reports = [
-            (1, report(7, 5)),
-            (2, report(7, 4)),
-            (3, report(7, 5)),
-            (4, report(6, 3)),
-            (5, RelayResponse::default()),
-        ];
+    fn a_difference_names_the_key_and_the_replicas_but_not_one_that_lags() {
+        let reports = [(1, report(7, 5)), (2, report(7, 4)), (3, report(7, 5)), (4, report(6, 3))];
         let summaries: Vec<_> =
             of_settings(&Reports::from(reports)).into_iter().map(|found| found.alarm.summary).collect();
         let cause = "because webhooks.allow has one value on replica 1, 3 and another on replica 2.";

@@ -39,12 +39,7 @@ entries! {
              {{ with printf `mux_disk_full_in_seconds{job=%q,namespace=%q,instance=%q} < Inf` $labels.job $labels.namespace \
              $labels.instance | query }}, which lasts {{ . | first | value | humanizeDuration }} at the current rate{{ end }}{{ end }}",
         )
-        .query(r#"label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")"#)
-        .old_query(
-            r#"label_replace(mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
-            "what", "disk", "", "")
-            or label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")"#,
-        );
+        .query(r#"label_replace(mux_disk_full_in_seconds < 6 * 3600, "what", "disk", "", "")"#);
 }
 
 pub(super) const CHECKS: &[Check] = &[

@@ -3,7 +3,7 @@
 use super::*;
 use muxd_replica::link::Links;
 
-pub(in crate::handlers) const FINALISE: &str = "To finalise the upgrade, restart each replica without MUXD_FEATURE_LEVEL_HOLD, or \
+const FINALISE: &str = "To finalise the upgrade, restart each replica without MUXD_FEATURE_LEVEL_HOLD, or \
     remove the chart value featureLevelHold. No rollback is possible afterwards.";
 
 entries! {
@@ -12,8 +12,7 @@ entries! {
     GUARANTEE_OFF = Entry::warning("MuxGuaranteeOff", &[Area::Guarantees], "Run `muxcli status`, which gives the remedy for each cause.")
         .needs(&[Need::Reports, Need::Node])
         .alert(15 * MINUTE, &[Label::Cause], "{job}: a guarantee does not hold ({cause}); muxcli status gives the remedy")
-        .only(r#"cause!="no_proxy",cause!="unfenced_endpoint",cause!="level_hold""#)
-        .old_query(r#"max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy",cause!="level_hold"}) > 0"#);
+        .only(r#"cause!="no_proxy",cause!="unfenced_endpoint""#);
 
     LEVEL_HELD = Entry::warning("MuxFeatureLevelHeld", &[Area::Versions], FINALISE)
         .alert(72 * HOUR, &[], "{job}: the feature level has been held for 3 days; finalise the upgrade, or roll it back");

@@ -59,7 +59,7 @@ entries! {
     )
     .alert(0, &[], "{job}: the cluster is suspended, because its data was rolled back; restore it");
 
-    JOURNAL_ABSENT = Entry::unchecked("MuxJournalAbsent", &[Area::Journals], &[], "Upgrade the proxy to 0.8.0 or later, and enable its journal.")
+    JOURNAL_ABSENT = Entry::unchecked("MuxJournalAbsent", &[Area::Journals], &[], "Enable the proxy's journal.")
         .optional();
 
     JOURNAL_UNCHECKED = Entry::unchecked("MuxJournalUnchecked", &[Area::Journals], &[], "Check again in a few seconds.");

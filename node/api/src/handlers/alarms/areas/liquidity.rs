@@ -17,14 +17,7 @@ entries! {
          is announced, after six confirmations.",
     )
     .needs(&[Need::Quorum])
-    .alert(30 * MINUTE, &[Label::When], "{job}: the largest receivable payment is below the threshold {when}")
-    .old_query(
-        r#"label_replace(max by (job, namespace) (mux_receivable_msat) / 1000 < 100000, "when", "now", "", "")
-        and on (job, namespace) max by (job, namespace) (mux_front_node_healthy) == 1
-        or on (job, namespace)
-        label_replace(max by (job, namespace) (mux_receivable_after_loss_msat) / 1000 < 100000, "when", "after losing one front node", "", "")
-        and on (job, namespace) sum by (job, namespace) (max by (job, namespace, node) (mux_front_node_healthy)) > 1"#,
-    );
+    .alert(30 * MINUTE, &[Label::When], "{job}: the largest receivable payment is below the threshold {when}");
 
     NO_PEERS = Entry::critical(
         "MuxNoPeers",

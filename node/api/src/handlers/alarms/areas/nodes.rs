@@ -33,17 +33,11 @@ entries! {
         "max by (job, namespace, node) (max_over_time(mux_lnd_stream_up[30s])) == 0
         and on (job, namespace) max by (job, namespace) (mux_raft_has_quorum) == 0
         unless on (job, namespace, node) mux_front_node_removed == 1",
-    )
-    .old_query(
-        "max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10 unless on (job, namespace, node) mux_front_node_removed == 1",
     );
 
     FRONT_NODE_UNUSED = Entry::warning("MuxFrontNodeUnused", &[Area::Nodes], "Check the node and its chain backend.")
         .needs(&[Need::Quorum])
-        .alert(5 * MINUTE, &[Label::Node], "{job}: the route hints of new invoices omit LND {node}")
-        .old_query(
-            "max by (job, namespace, node) (mux_front_node_healthy) == 0 unless on (job, namespace, node) mux_front_node_removed == 1",
-        );
+        .alert(5 * MINUTE, &[Label::Node], "{job}: the route hints of new invoices omit LND {node}");
 
     NODE_LEFT = Entry::warning(
         "MuxNodeLeftConfiguration",

@@ -12,18 +12,10 @@ const FOLLOW_ADVICE: &str =
 
 entries! {
     OFFER_UNREACHABLE = Entry::critical("MuxOfferUnreachable", &[Area::Nodes], FOLLOW_ADVICE)
-        .alert(5 * MINUTE, &[], "{job}: payers cannot reach an active offer")
-        .old_query(
-            r#"min by (job, namespace) (mux_offers_active{working_paths="none"} and on (job, namespace, instance) mux_raft_has_quorum == 1) > 0"#,
-        );
+        .alert(5 * MINUTE, &[], "{job}: payers cannot reach an active offer");
 
     OFFER_SINGLE_PATH = Entry::warning("MuxOfferSinglePath", &[Area::Nodes], FOLLOW_ADVICE)
-        .alert(30 * MINUTE, &[], "{job}: only one path works for an active offer")
-        .old_query(
-            r#"max by (job, namespace) (mux_offers_active{working_paths="one"}) > 0
-            and min by (job, namespace) (sum without (working_paths) (mux_offers_active{working_paths!="several"})
-            and on (job, namespace, instance) mux_raft_has_quorum == 1) > 0"#,
-        );
+        .alert(30 * MINUTE, &[], "{job}: only one path works for an active offer");
 
     OFFER_PATH_FAILS = Entry::warning("MuxOfferPathFails", &[Area::Nodes], FOLLOW_ADVICE)
         .needs(&[Need::Quorum])

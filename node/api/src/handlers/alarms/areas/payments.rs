@@ -14,12 +14,7 @@ entries! {
     .query("sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0")
     .needs(&[Need::Quorum, Need::Reports])
     .alert(0, &[Label::Alarm, Label::Node], "{job}: funds are at risk and a payment needs an operator ({alarm} {node})")
-    .only(r#"alarm!="in_doubt""#)
-    .old_query(
-        r#"label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
-        or label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
-        or label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", "")"#,
-    );
+    .only(r#"alarm!="in_doubt""#);
 
     PAYMENT_NEAR_DEADLINE = Entry::critical(
         "MuxPaymentNearDeadline",
@@ -27,8 +22,7 @@ entries! {
         "If `muxcli invoice list --state accepted --oldest-first` shows an invoice, settle or cancel it now.",
     )
     .needs(&[Need::Quorum])
-    .alert(MINUTE, &[Label::Node], "{job}: a held payment will fail within ten blocks")
-    .old_query("min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10");
+    .alert(MINUTE, &[Label::Node], "{job}: a held payment will fail within ten blocks");
 }
 
 pub(super) const CHECKS: &[Check] = &[

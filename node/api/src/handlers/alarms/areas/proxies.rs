@@ -68,8 +68,6 @@ entries! {
     )
     .optional();
 
-    PROXY_UNCHECKED = Entry::unchecked("MuxProxyUnchecked", &[Area::Proxies], &[], "Upgrade the proxy to 0.9.0 or later.").optional();
-
     CHANNEL_JAMMED = Entry::warning(
         "MuxChannelJammed",
         &[Area::Channels],
@@ -132,34 +130,23 @@ fn of_health(context: &Context) -> Vec<Finding> {
 /// Checks what a proxy reports about itself with the status of its fence.
 fn of_report(alias: &str, fence: &FenceView) -> Vec<Finding> {
     let mut found = Vec::new();
-    match fence {
-        FenceView::Unknown => {}
-        FenceView::Absent => {
-            let summary = format!(
-                "The standby and the other interceptors at {alias} were not checked, because its proxy is too old."
-            );
-            found.push(PROXY_UNCHECKED.raise(summary));
+    if let FenceView::Present(status) = fence {
+        if status.lacks_standby {
+            let summary =
+                format!("A crash of the proxy at {alias} would fail payments, because it has no standby.");
+            found.push(PROXY_NO_STANDBY.raise(summary));
         }
-        FenceView::Present(status) => {
-            if status.lacks_standby {
-                let summary = format!(
-                    "A crash of the proxy at {alias} would fail payments, because it has no standby."
-                );
-                found.push(PROXY_NO_STANDBY.raise(summary));
-            }
-            if !status.config_error.is_empty() {
-                let summary = format!(
-                    "A restart of the proxy at {alias} would stop its HTLCs, because proxy.toml is invalid."
-                );
-                found.push(super::configuration::CONFIG_INVALID.raise(summary).detail(&status.config_error));
-            }
-            for name in &status.absent_interceptors {
-                let summary = format!(
-                    "Forwards are waiting at {alias}, because the interceptor {name} is disconnected."
-                );
-                let remedy = "Start that interceptor, or remove it from proxy.toml and reload the proxy.";
-                found.push(PROXY_AWAY.raise(summary).about(Label::What, name).remedy(remedy));
-            }
+        if !status.config_error.is_empty() {
+            let summary = format!(
+                "A restart of the proxy at {alias} would stop its HTLCs, because proxy.toml is invalid."
+            );
+            found.push(super::configuration::CONFIG_INVALID.raise(summary).detail(&status.config_error));
+        }
+        for name in &status.absent_interceptors {
+            let summary =
+                format!("Forwards are waiting at {alias}, because the interceptor {name} is disconnected.");
+            let remedy = "Start that interceptor, or remove it from proxy.toml and reload the proxy.";
+            found.push(PROXY_AWAY.raise(summary).about(Label::What, name).remedy(remedy));
         }
     }
     found.into_iter().map(|finding| finding.about(Label::Node, alias)).collect()
@@ -225,7 +212,7 @@ mod tests {
     use mux_proto::mux::v1::SlotHolder;
 
     #[test]
-    fn a_proxys_report_raises_its_faults_and_an_old_proxy_is_unchecked() {
+    fn a_proxys_report_raises_its_faults() {
         let names = |fence: FenceView| -> Vec<String> {
             of_report("alice", &fence).into_iter().map(|found| found.alarm.name).collect()
         };
@@ -236,7 +223,6 @@ mod tests {
         };
         assert_eq!(names(FenceView::Present(Box::new(faults))), ["MuxProxyNoStandby", "MuxProxyAway"]);
         assert!(names(FenceView::Present(Box::default())).is_empty());
-        assert_eq!(names(FenceView::Absent), ["MuxProxyUnchecked"]);
     }
 
     #[test]

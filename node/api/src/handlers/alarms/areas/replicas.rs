@@ -21,17 +21,13 @@ entries! {
             unless on (job, namespace) mux_raft_has_quorum"#,
         );
 
-    // Older versions do not report mux_raft_members. For them, the query counts the peers of a replica and adds one.
     REPLICA_MISSING = Entry::warning(
         "MuxReplicaMissing",
         &[Area::Replicas],
         "Check its process and log output. Once it runs and reaches the leader, it catches up by itself.",
     )
     .alert(5 * MINUTE, &[], "{job}: a replica is not ready; another failure may stop the cluster")
-    .query(
-        "sum by (job, namespace) (mux_ready) < (max by (job, namespace) (mux_raft_members)
-        or 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries)))",
-    );
+    .query("sum by (job, namespace) (mux_ready) < max by (job, namespace) (mux_raft_members)");
 
     NO_FAULT_TOLERANCE = Entry::warning(
         "MuxNoFaultTolerance",
@@ -47,12 +43,7 @@ entries! {
         "Keep its data directory as evidence, and replace the replica with one that has an empty disk.",
     )
     .needs(&[Need::Reports])
-    .alert(0, &[Label::Replica], "{job}: the state of replica {peer} has diverged, and the leader ordered it to stop")
-    .old_query(
-        "(max by (job, namespace, peer) (mux_state_differs) > 0)
-        * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
-        or on (job, namespace, peer) (max by (job, namespace, peer) (mux_state_differs) > 0)",
-    );
+    .alert(0, &[Label::Replica], "{job}: the state of replica {peer} has diverged, and the leader ordered it to stop");
 
     // The query covers the proxies.
     LOG_LINES_DROPPED = Entry::warning(
@@ -68,7 +59,7 @@ entries! {
         .source(Source::Prometheus)
         .alert(5 * MINUTE, &[], "{job}: {instance} does not run its checks, so alerts may be missing")
         .query(
-            r#"group by (job, namespace, instance) (mux_build_info{version!~"0[.][0-8][.].*"})
+            r#"group by (job, namespace, instance) (mux_build_info)
             unless on (job, namespace, instance) changes(mux_alarm_checks_total[5m]) > 0"#,
         );
 
@@ -107,7 +98,7 @@ entries! {
         "MuxApiRefuses",
         &[Area::Replicas],
         &[],
-        "Use this cluster's admin or read-only macaroon, and a replica at version 0.8.0 or later.",
+        "Use this cluster's admin or read-only macaroon.",
     )
     .source(Source::Doctor);
 
@@ -117,7 +108,7 @@ entries! {
         "MuxReplicaUnchecked",
         &[],
         &[Need::Reports],
-        "Make sure that it is running, reachable, and at version 0.8.0 or later.",
+        "Make sure that it is running and reachable.",
     );
 }
 

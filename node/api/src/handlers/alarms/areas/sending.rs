@@ -22,8 +22,7 @@ entries! {
         "Run `muxcli payment status` for the front node and the reason, and start or restart that node.",
     )
     .needs(&[Need::Quorum, Need::Reports])
-    .alert(MINUTE, &[], "{job}: an outgoing payment is in doubt")
-    .old_query("max by (job, namespace) (mux_outgoing_payments_in_doubt) > 0");
+    .alert(MINUTE, &[], "{job}: an outgoing payment is in doubt");
 
     NODE_CANNOT_PAY = Entry::warning(
         "MuxNodeCannotPay",
@@ -31,8 +30,7 @@ entries! {
         "Check the node's bitcoind or btcd. The node is used again as soon as it responds.",
     )
     .needs(&[Need::Reports])
-    .alert(MINUTE, &[], "{job}: a paying node gets no new payments; muxcli status gives the cause")
-    .old_query("max by (job, namespace) (mux_outgoing_stalled_nodes) > 0");
+    .alert(MINUTE, &[], "{job}: a paying node gets no new payments; muxcli status gives the cause");
 
     PAYMENT_STUCK = Entry::warning(
         "MuxPaymentStuck",
@@ -40,16 +38,14 @@ entries! {
         "Find it with `muxcli payment list --state in-flight`. If its front node still has the HTLC, wait until that is resolved.",
     )
     .needs(&[Need::Quorum])
-    .alert(5 * MINUTE, &[], "{job}: an outgoing payment has been in flight for more than an hour")
-    .old_query("max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600");
+    .alert(5 * MINUTE, &[], "{job}: an outgoing payment has been in flight for more than an hour");
 
     SENDING_NEEDS_RECONCILIATION = Entry::warning(
         "MuxSendingNeedsReconciliation",
         &[Area::Payments],
         "Stop the replicas of the original cluster, and run `muxcli payment reconcile`.",
     )
-    .alert(5 * MINUTE, &[], "{job}: sending is off until you reconcile the outgoing payments after the restore")
-    .old_query("max by (job, namespace) (mux_outgoing_needs_reconciliation) > 0");
+    .alert(5 * MINUTE, &[], "{job}: sending is off until you reconcile the outgoing payments after the restore");
 
     // A revoked budget has a limit of 0.
     BUDGET_NEARLY_USED = Entry::warning(
@@ -58,14 +54,13 @@ entries! {
         "If you expected its payments, raise the limit with `muxcli budget set`.",
     )
     .needs(&[Need::Quorum])
-    .alert(5 * MINUTE, &[Label::RootKey], "{job}: the budget of root key {root_key} has used more than 90% of its limit per day")
-    .old_query("max by (job, namespace, root_key) (mux_budget_used_msat / (mux_budget_day_max_msat > 0)) > 0.9");
+    .alert(5 * MINUTE, &[Label::RootKey], "{job}: the budget of root key {root_key} has used more than 90% of its limit per day");
 
     SENDING_UNCHECKED = Entry::unchecked(
         "MuxSendingUnchecked",
         &[Area::Payments],
         &[],
-        "Check again in a few seconds. If the node's proxy is older than 0.9.0, upgrade it.",
+        "Check again in a few seconds.",
     );
 }
 

@@ -10,8 +10,7 @@ entries! {
         .needs(&[Need::Quorum, Need::Reports])
         .alert(0, &[], "{job}: a webhook event has been undelivered for 10 minutes, or became a dead letter")
         .only(r#"cause="undelivered""#)
-        .query(r#"sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0"#)
-        .old_query("max by (job, namespace) (max_over_time(mux_webhook_oldest_undelivered_seconds[2m])) > 600");
+        .query(r#"sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0"#);
 }
 
 pub(super) const CHECKS: &[Check] = &[

@@ -11,12 +11,9 @@ const HEAD: &str = "\
 # A proxy's label `mux_cluster` names its cluster as NAMESPACE/JOB. Without it, the proxy and the replicas may both report a fault.
 # The `instance` label names a replica. Rules map a `peer` id to it through mux_replica_info, and keep the id if that is missing.
 # What an `isolated` replica reports about the cluster counts only if no replica has a quorum.
-# A clause with `mux_ready unless mux_alarm_checks_total` applies only while a replica runs a version before 0.9.0.
 groups:
   - name: mux
     rules:";
-
-const HAS_OLD_REPLICA: &str = "and on (job, namespace) (mux_ready unless mux_alarm_checks_total)";
 
 pub(super) fn yaml() -> String {
     let rules: Vec<_> = catalogue().filter(|entry| !entry.summary.is_empty()).map(rule).collect();
@@ -48,7 +45,6 @@ fn expression(entry: &Entry) -> String {
     let clauses = [
         (entry.source == Source::Replicas).then(|| of_gauge(entry)),
         (!entry.query.is_empty()).then(|| entry.query.to_owned()),
-        (!entry.old_query.is_empty()).then(|| format!("({})\n{HAS_OLD_REPLICA}", entry.old_query)),
     ];
     let all = clauses.into_iter().flatten().collect::<Vec<_>>().join("\nor ");
     match entry.outside_query {

@@ -149,7 +149,7 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
     call: Call,
     request: RouteFeeRequest,
 ) -> Result<RouteFeeResponse, Status> {
-    // LND 0.21 and older proxies would drop the field, and give the fee of a forbidden route.
+    // LND 0.21 and proxies of 0.10.0 would drop the field, and give the fee of a forbidden route.
     if !request.outgoing_chan_ids.is_empty() {
         return Err(Status::unimplemented(
             "the cluster cannot restrict an estimate by outgoing_chan_ids: leave it out",

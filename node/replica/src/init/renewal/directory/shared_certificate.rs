@@ -62,7 +62,7 @@ impl ClusterDirectory {
                 OneTimeKey::seal(&message.one_time_key, Zeroizing::new(key.serialize_pem()).as_bytes());
             order.api_key = sealed.context("the replica's report has no one-time key")?.into();
         } else {
-            // A replica of version 0.9.0 takes a certificate only for a key of its own.
+            // The replica cannot be given the shared key, so it gets a certificate for a key of its own.
             let key_info: &[u8] = if self.may_keep_key(api) { &api.key_info } else { &message.new_api_key };
             order.api_cert =
                 self.api_chain(key_info, shared.leaf.hosts.clone(), std::slice::from_ref(api))?;
