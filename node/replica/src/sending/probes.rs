@@ -300,7 +300,7 @@ mod tests {
     fn a_macaroon_that_can_list_and_send_but_not_track_cannot_pay() {
         let permissions = ["/lnrpc.Lightning/ListPayments", "/routerrpc.Router/SendPaymentV2"]
             .map(|method| Permission::of(("uri", method)));
-        let result = ProbeResult::of(Ok(None), &permissions, CAVEAT, false);
+        let result = ProbeResult::of(Ok(None), &permissions, CAVEAT);
         assert!(result.obstacle == Some(MacaroonRefused) && result.error.contains("TrackPaymentV2"));
     }
 
