@@ -156,13 +156,11 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
     /// Fails if the archive cannot be read.
     fn payments(
         &self,
-        _first_record: u64,
-        _numbers: RangeInclusive<u64>,
-        _newest_first: bool,
-        _limit: usize,
-    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
-        Err(ArchiveUnreadable::no_payments())
-    }
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        newest_first: bool,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable>;
 
     /// Returns a page of an application's records, each with its index value. Only the record numbers in `records`
     /// count.
@@ -171,28 +169,22 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
     /// Fails if the archive cannot be read.
     fn owned(
         &self,
-        _records: Range<u64>,
-        _owner: ApplicationId,
-        _page: InvoicePage,
-    ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
-        Err(ArchiveUnreadable("this implementation cannot look up records by their owner".into()))
-    }
+        records: Range<u64>,
+        owner: ApplicationId,
+        page: InvoicePage,
+    ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable>;
 
-    /// Returns the recorded parts of the finished invoice with this add index. The default implementation has none.
+    /// Returns the recorded parts of the finished invoice with this add index.
     ///
     /// # Errors
     /// Fails if the archive cannot be read.
-    fn parts(&self, _tip: &ArchiveTip, _add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
-        Ok(Vec::new())
-    }
+    fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable>;
 
     /// Returns a page of the ledger from any record, because all copies of a page are equal.
     ///
     /// # Errors
     /// Fails if the archive cannot be read.
-    fn ledger_page(&self, _number: u64) -> Result<Option<LedgerPage>, ArchiveUnreadable> {
-        Err(ArchiveUnreadable("this implementation cannot look up the ledger".into()))
-    }
+    fn ledger_page(&self, number: u64) -> Result<Option<LedgerPage>, ArchiveUnreadable>;
 
     /// Returns up to `limit` archived events after a sequence number, oldest first.
     ///

@@ -86,8 +86,7 @@ pub trait Consensus: Send + Sync + 'static {
     }
 
     /// Subscribes to the set of replicas that have lost their connection to this one. A lost connection suggests, but
-    /// does not prove, that the process has died. The set omits replicas that never connected, and replicas whose
-    /// version is too old to keep a connection open.
+    /// does not prove, that the process has died. The set omits replicas that never connected.
     fn gone(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
         watch::channel(BTreeSet::new()).1
     }
@@ -120,7 +119,7 @@ pub trait Consensus: Send + Sync + 'static {
     /// Passes a call to the [`RelayHandler`] of another replica. The caller must limit the time that it waits.
     ///
     /// # Errors
-    /// The replica is unreachable, its version does not know the call, or its handler fails.
+    /// The replica is unreachable, or its handler fails.
     async fn relay(&self, target: ReplicaId, _call: Call) -> Result<RelayResponse, Status> {
         Err(Status::not_found(format!("there is no replica {target}")))
     }

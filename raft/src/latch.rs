@@ -15,6 +15,12 @@ pub struct FatalErrorLatch {
     loss: Arc<OnceLock<String>>,
 }
 
+impl Default for FatalErrorLatch {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl FatalErrorLatch {
     #[must_use]
     pub fn new() -> Self {

@@ -10,7 +10,7 @@ use crate::machine::{Command, Envelope, LogPosition, Reply, RequestId, level};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberList, MemberView, judge, not_there};
 use crate::types::{LogIndex, LogTimeMs, NodePubkey, ReplicaId};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 const IN_ORDER: &str = "local entries are created in order and in the current format";
@@ -34,7 +34,6 @@ pub struct LocalConsensus {
     cell: StateCell,
     inner: Mutex<LocalClusterState>,
     status: watch::Sender<RaftStatus>,
-    gone: watch::Sender<BTreeSet<ReplicaId>>,
 }
 
 #[derive(Debug)]
@@ -63,12 +62,7 @@ impl LocalConsensus {
             ..RaftStatus::default()
         });
         let inner = Mutex::new(LocalClusterState { outcome: SimulatedOutcome::Fair, term: 1, time_ms });
-        Self { cell: StateCell::default(), inner, status, gone: watch::Sender::default() }
-    }
-
-    /// Sets the replicas that [`Consensus::gone`] reports as disconnected.
-    pub fn set_gone(&self, gone: impl IntoIterator<Item = ReplicaId>) {
-        self.gone.send_replace(gone.into_iter().collect());
+        Self { cell: StateCell::default(), inner, status }
     }
 
     /// Selects the simulated outcome of subsequent proposals.
@@ -228,10 +222,6 @@ impl Consensus for LocalConsensus {
             MemberChange::Want { .. } => {}
         });
         Ok(MemberChanged { warnings })
-    }
-
-    fn gone(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
-        self.gone.subscribe()
     }
 
     fn reaches(&self, node: NodePubkey, reached: bool) {

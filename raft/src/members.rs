@@ -15,7 +15,7 @@ pub(crate) use rules::not_there;
 pub use rules::{judge, judge_drain};
 
 /// Maximum lag, in entries, at which a learner can be promoted.
-pub const PROMOTE_LAG_MAX: LogIndex = 100;
+pub(crate) const PROMOTE_LAG_MAX: LogIndex = 100;
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -439,11 +439,16 @@ async fn a_data_directory_of_an_old_version_starts_and_reaches_the_current_featu
 fn assert_keeps_promises(before: &State, after: &State, level: u16) {
     let settling = before.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
     let held = write::HOLDS.iter().filter_map(|number| before.invoice(&support::hash(*number)));
-    let promised: Vec<_> = settling.chain(held.filter(|invoice| before.is_committed(&invoice.hash))).collect();
+    let promised: Vec<_> =
+        settling.chain(held.filter(|invoice| before.is_committed(&invoice.hash))).collect();
     assert!(!promised.is_empty(), "level {level}");
     for old in promised {
         let new = after.invoice(&old.hash).unwrap();
-        assert_eq!((new.state, &new.set, &new.preimage), (old.state, &old.set, &old.preimage), "level {level}");
+        assert_eq!(
+            (new.state, &new.set, &new.preimage),
+            (old.state, &old.set, &old.preimage),
+            "level {level}"
+        );
     }
     let in_flight = |state: &State| state.payments_in_flight().map(|one| one.hash).collect::<Vec<_>>();
     assert_eq!(in_flight(after), in_flight(before), "level {level}");

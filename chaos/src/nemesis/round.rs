@@ -59,7 +59,7 @@ pub(super) struct RunContext {
     pub(super) progress: ProgressLog,
     pub(super) seed: u64,
     /// `None` if the replicas run an external binary, which may not support webhooks.
-    pub(super) webhook: Option<WebhookCheck>,
+    pub(super) webhook: WebhookCheck,
 }
 
 pub(super) struct RoundPlan {

@@ -20,7 +20,7 @@ use crate::{
 };
 use anyhow::{Context as _, Result, anyhow, ensure};
 use mux_raft::machine::level::FLOOR;
-use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
+use std::{process::ExitCode, sync::Arc, time::Duration};
 
 /// Timeout for incomplete HTLC sets, in milliseconds. It is shorter than the default so that timeouts occur during a
 /// run.
@@ -60,9 +60,7 @@ pub(super) async fn run(
     if kinds.contains(&FaultKind::OtherVersion) {
         options.start_as = previous_version_options(&arguments);
     }
-    if options.start_as.binary.is_none() {
-        options.settings.push(("webhooks.allow".into(), format!("[\"{}\"]", site.here())));
-    }
+    options.settings.push(("webhooks.allow".into(), format!("[\"{}\"]", site.here())));
     let cluster = Box::pin(Cluster::start(options)).await?;
     let slow = slow_disk(run, &cluster, &mut kinds, &mut skipped);
     let faults = faults(&arguments, &kinds, site.small_disks_wanted)?;
@@ -72,7 +70,8 @@ pub(super) async fn run(
     }
     let roster = ReplicaList::default();
     roster.set(&cluster);
-    let webhook = WebhookCheck::start(site.here(), roster.clone(), progress.clone(), cluster.options().seed).await?;
+    let webhook =
+        WebhookCheck::start(site.here(), roster.clone(), progress.clone(), cluster.options().seed).await?;
     // Wait now, because faults would delay the registration.
     webhook.wait_registered().await;
     let mut engine = FaultEngine::new(cluster, site, roster.clone(), resources, progress.clone());
@@ -95,7 +94,6 @@ pub(super) async fn run(
         (true, true) => ExitCode::SUCCESS,
     })
 }
-
 
 /// Creates the disk throttle if the slow-disk fault is selected and the host supports it.
 fn slow_disk(

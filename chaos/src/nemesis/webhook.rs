@@ -67,11 +67,11 @@ pub(super) struct DeliveryStats {
 impl fmt::Display for DeliveryStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
-                f,
-                "The webhook receiver got {} invoice changes and {} duplicates; it rejected {} deliveries \
+            f,
+            "The webhook receiver got {} invoice changes and {} duplicates; it rejected {} deliveries \
                  and delayed {}.",
-                self.told, self.repeated, self.turned_away, self.kept_waiting
-            )
+            self.told, self.repeated, self.turned_away, self.kept_waiting
+        )
     }
 }
 

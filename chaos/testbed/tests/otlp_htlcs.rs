@@ -19,8 +19,7 @@ use muxd_replica::link::LinkPhase;
 use muxd_replica::telemetry::init_logs;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
-use payments::{new_log, AMOUNT, TIME, hash, htlc, start_links};
-use std::sync::Arc;
+use payments::{AMOUNT, hash, htlc, new_log, start_links};
 
 /// The byte that fills the preimage of the two-part payment.
 const SPLIT: u8 = 7;

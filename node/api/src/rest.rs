@@ -55,7 +55,7 @@ use tonic::service::Routes;
 use tower::ServiceExt as _;
 
 /// The path of the OpenAPI document, which requires no macaroon.
-pub const OPENAPI: &str = "/openapi.json";
+pub(crate) const OPENAPI: &str = "/openapi.json";
 
 /// The extra time after the client's deadline, in which a service can still report the call's outcome.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);
@@ -105,7 +105,7 @@ impl Rest {
 
     /// Returns routes that pass gRPC requests to the services and all other requests to this gateway.
     #[must_use]
-    pub fn with_services(self) -> Routes {
+    pub(crate) fn with_services(self) -> Routes {
         let services: Router = self.routes.clone().into_axum_router();
         let otherwise = move |request: Request<Body>| {
             let rest = self.clone();

@@ -62,7 +62,6 @@ pub(crate) use rollout::check_feature_level;
 
 pub use args::Cli;
 pub use failure::Failure;
-use muxd_common::input::amount::{format_amount, parse_amount};
 pub(crate) use recovery::confirm_recovery_file;
 
 use crate::formats::Formats;

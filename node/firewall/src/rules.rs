@@ -53,7 +53,6 @@ pub struct Limit {
 
 /// All rules of a firewall. [`proto::FirewallSettings`] documents the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the protobuf fields of the same names are documented")]
 pub struct Rules {
     pub enforce: bool,
     pub reserved_slots_percent: u32,

@@ -13,7 +13,7 @@ use std::num::NonZeroU64;
 pub const UNLIMITED: &str = "unlimited";
 
 /// The word for each peer that has no limit of its own.
-pub const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 
 const MODES: [(Mode, &str); 4] = [
     (Mode::Fail, "fail"),

@@ -24,7 +24,7 @@ const CUSTOM_RECORD_MIN: u64 = 65_536;
 
 /// Converts LND's request without validating it. [`request_to_lnd`] restores every field.
 #[must_use]
-pub fn request_from_lnd(request: ForwardHtlcInterceptRequest) -> HtlcRequest {
+pub(crate) fn request_from_lnd(request: ForwardHtlcInterceptRequest) -> HtlcRequest {
     HtlcRequest {
         id: request.incoming_circuit_key.map(id_from_lnd),
         payment_hash: request.payment_hash,
@@ -83,7 +83,7 @@ pub fn resolution_from_lnd(mut answer: ForwardHtlcInterceptResponse) -> Result<R
 
 /// Converts a resolution to LND's message.
 #[must_use]
-pub fn resolution_to_lnd(resolution: Resolution) -> ForwardHtlcInterceptResponse {
+pub(crate) fn resolution_to_lnd(resolution: Resolution) -> ForwardHtlcInterceptResponse {
     let mut answer = ForwardHtlcInterceptResponse::decode(resolution.passthrough).unwrap_or_default();
     answer.incoming_circuit_key = Some(id_to_lnd(resolution.id));
     let action = match resolution.action {

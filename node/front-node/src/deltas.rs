@@ -5,7 +5,7 @@ use mux_machine::types::BlockHeight;
 
 /// How many blocks before an HTLC's expiry LND 0.21 force-closes for its own invoices
 /// (`lncfg.DefaultIncomingBroadcastDelta`). The cluster force-closes earlier, by the configured margin.
-pub const LND_BROADCAST_DELTA: BlockHeight = 16;
+pub(crate) const LND_BROADCAST_DELTA: BlockHeight = 16;
 
 /// The minimum margin in blocks for the protective force-close; a smaller setting is raised to it. With fewer than
 /// [`LND_INTERCEPT_DELTA`] blocks left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be

@@ -18,7 +18,7 @@ use rand::{CryptoRng, RngExt as _};
 use secp256k1::SECP256K1;
 
 /// The longest note for the payee.
-pub const PAYER_NOTE_BYTES_MAX: usize = 512;
+pub(crate) const PAYER_NOTE_BYTES_MAX: usize = 512;
 /// The most paths that are used of one offer or invoice. Each can cost a lookup at a front node.
 const PATHS_USED_MAX: usize = 16;
 

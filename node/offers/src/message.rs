@@ -11,9 +11,9 @@ use rand::CryptoRng;
 use secp256k1::{PublicKey, SecretKey};
 
 /// The longest reply path. A stranger chooses the path, and the reply has to contain it.
-pub const REPLY_PATH_BYTES_MAX: usize = 4_096;
+pub(crate) const REPLY_PATH_BYTES_MAX: usize = 4_096;
 /// The most hops in a reply path. Each costs a key exchange.
-pub const REPLY_PATH_HOPS_MAX: usize = 20;
+pub(crate) const REPLY_PATH_HOPS_MAX: usize = 20;
 /// The longest packet that fits into a BOLT 8 message, after its type, the path key and the length.
 const PACKET_BYTES_MAX: usize = 65_535 - 2 - 33 - 2;
 

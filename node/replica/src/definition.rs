@@ -73,7 +73,7 @@ impl Definition {
     }
 
     /// Creates a definition that accepts no signed record.
-    pub(crate) fn without_key(local: LocalDefinition) -> Arc<Self> {
+    pub fn without_key(local: LocalDefinition) -> Arc<Self> {
         Self::new(local, random_key())
     }
 

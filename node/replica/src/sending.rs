@@ -60,7 +60,7 @@ use mux_proto::lnrpc::Payment;
 use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::sending::{AttemptTag, Outcome, OutgoingPayment, SendingCommand};
-use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State, level};
+use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, Scope};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -24,7 +24,7 @@ pub enum InvoiceOrder {
 
 impl InvoiceOrder {
     /// By the last sequence number in each record of an application's events. The index of owned records has no parts,
-    /// so it uses their order, and the released enum needs no new variant.
+    /// so it uses their order.
     pub(super) const OWNED_EVENTS: Self = Self::Parts;
 }
 

@@ -116,7 +116,7 @@ impl LogClock {
     }
 
     /// Works like [`Self::judge`], but neither steps nor slews more than a small error beyond the `outside` time.
-    pub fn judge_with(
+    pub(crate) fn judge_with(
         &mut self,
         now: Duration,
         own_wall_ms: u64,

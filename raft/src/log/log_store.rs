@@ -92,7 +92,7 @@ impl LogStore {
         self.id
     }
 
-    /// Switches the store to its write-ahead file, which rules out a rollback to 0.8.0. Returns `false` if the writer's
+    /// Switches the store to its write-ahead file, for good. Returns `false` if the writer's
     /// queue is full.
     pub(crate) fn try_write_ahead(&self) -> bool {
         self.jobs.try_send(QueuedJob { committed: None, job: WriterJob::WriteAhead }).is_ok()

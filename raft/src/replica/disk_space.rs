@@ -14,7 +14,7 @@ use super::core::{LocalReplica, ReplicaCore};
 use super::peer_status::{self, PeerStatus};
 use crate::blocking::BlockingWork;
 use crate::machine::disk_space::{DiskSpaceCommand, DiskStage, Headroom};
-use crate::machine::{Command, State, level};
+use crate::machine::{Command, State};
 use crate::snapshot::SnapshotDirectory;
 use forecast::Forecast;
 use parking_lot::Mutex;

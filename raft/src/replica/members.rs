@@ -43,7 +43,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::Code;
 use wire::{change_to_pb, outcome_from_pb, view_from_pb};
 
 /// Total deadline of a membership change, including a leadership transfer.

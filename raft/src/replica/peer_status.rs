@@ -60,7 +60,11 @@ impl PeerInfo {
             reached.nodes.iter().filter_map(|node| NodePubkey::try_from(node.as_ref()).ok()).collect()
         };
         let hold = (status.feature_level_supported > 0).then(|| level_allowed_by(status));
-        Self { program: program(status), hold, reached: status.front_nodes_reached.as_ref().map(nodes).unwrap_or_default() }
+        Self {
+            program: program(status),
+            hold,
+            reached: status.front_nodes_reached.as_ref().map(nodes).unwrap_or_default(),
+        }
     }
 }
 
@@ -200,7 +204,9 @@ pub(super) async fn ask_for_admission(
     let is_older = |level: u16| level < local.known_peers.own.1.feature_level_max;
     for (id, level) in levels.filter(|(_, level)| is_older(*level) && local.feature_level() < level::FLOOR) {
         level::check_peer(&format!("replica {id}"), level).map_err(|error| {
-            std::io::Error::other(format!("{error}. Stop all replicas, and then start them with this version"))
+            std::io::Error::other(format!(
+                "{error}. Stop all replicas, and then start them with this version"
+            ))
         })?;
     }
     Ok(statuses)

@@ -7,7 +7,7 @@ use mux_raft::machine::model::InvoiceKind;
 use mux_raft::machine::offers::OfferRecord;
 use mux_raft::machine::parts::CustomRecords;
 use mux_raft::machine::sending::*;
-use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, State, level};
+use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, State};
 use mux_raft::types::Msat;
 
 /// Returns every kind of command, an owned invoice, an owned payment and a refused one.

@@ -21,7 +21,12 @@ fn three_htlcs(feature_level: u16) -> Command {
     let htlcs = vec![whole_htlc(1, 1), whole_htlc(2, 2), whole_htlc(3, 3)];
     let records = [vec![payer_record()], vec![offer_payment(1).to_record()], Vec::new()].map(CustomRecords);
     if feature_level < level::EXTENSIONS {
-        return Command::OfferHtlcsWithRecords { node: node(1), session: 1, offers: htlcs, records: records.into() };
+        return Command::OfferHtlcsWithRecords {
+            node: node(1),
+            session: 1,
+            offers: htlcs,
+            records: records.into(),
+        };
     }
     Command::for_htlcs((node(1), 1), htlcs, records.into())
 }

@@ -40,7 +40,8 @@ impl SourceTexts {
             match token {
                 TokenTree::Group(group) => {
                     let before = [1, 2].map(|back| word(at.wrapping_sub(back)));
-                    let is_attribute = group.delimiter() == Delimiter::Bracket && before.contains(&"#".into());
+                    let is_attribute =
+                        group.delimiter() == Delimiter::Bracket && before.contains(&"#".into());
                     let is_panic = before.iter().any(|name| PANICS.iter().any(|call| name.starts_with(call)));
                     if !is_attribute && !is_panic {
                         self.add(group.stream());
@@ -61,7 +62,8 @@ impl SourceTexts {
 
     fn with_constants(&self, sentence: &str) -> String {
         self.constants.iter().fold(sentence.to_owned(), |sentence, (name, values)| {
-            sentence.replace(&format!("{{{name}}}"), &format!("{{{}}}", Vec::from_iter(values.clone()).join("|")))
+            sentence
+                .replace(&format!("{{{name}}}"), &format!("{{{}}}", Vec::from_iter(values.clone()).join("|")))
         })
     }
 }
@@ -72,7 +74,8 @@ fn no_sentence_that_can_reach_the_state_hash_has_changed() {
     source.add_directory(&Path::new(env!("CARGO_MANIFEST_DIR")).join("machine/src"));
     let found: BTreeSet<String> = source.sentences.iter().map(|one| source.with_constants(one)).collect();
     let pinned: BTreeSet<String> = include_str!("sentences.txt").lines().map(str::to_owned).collect();
-    let list = |these: &BTreeSet<String>, others| Vec::from_iter(these.difference(others).cloned()).join("\n");
+    let list =
+        |these: &BTreeSet<String>, others| Vec::from_iter(these.difference(others).cloned()).join("\n");
     assert!(
         found == pinned,
         "Restore these sentences, unless no command can store or return them. A new wording needs a new feature level.\n{}\n\n\

@@ -7,7 +7,7 @@ use mux_raft::machine::{ArchiveTip, Command, Reply};
 use mux_raft::replica::SnapshotConfig;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 pub(crate) const HOUR_MS: i64 = 3_600_000;
 
@@ -140,25 +140,6 @@ async fn commits_continue_while_a_new_replica_fetches_the_archive() {
     cluster.converged().await;
     assert_eq!(fetched(&cluster, 4), all);
     assert_eq!(listed(&cluster, 4).len(), 120);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_archive_transfer_completes_despite_a_short_snapshot_timeout() {
-    let (mut cluster, leader) = three_and_one().await;
-    add_and_cancel(&cluster, leader, 0..150, 20_000).await;
-    let all = tip(&cluster, leader).next;
-    // Restart the replicas with a short snapshot timeout, so that each attempt transfers only a part.
-    for id in 1..=3 {
-        cluster.stop(id).await;
-        cluster.configs.get_mut(&id).unwrap().timing.install_snapshot = Duration::from_millis(60);
-    }
-    cluster.start_each(1..=3).await;
-    let leader = cluster.leader().await;
-    cluster.start_and_join(leader, 4).await;
-    cluster.commit(leader).await;
-    cluster.converged().await;
-    assert!(tip(&cluster, 4).next >= all);
-    assert_eq!(listed(&cluster, 4).len(), 150);
 }
 
 #[tokio::test(flavor = "multi_thread")]

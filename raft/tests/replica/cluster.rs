@@ -110,6 +110,8 @@ pub(crate) struct Cluster {
     pub(crate) clocks: BTreeMap<ReplicaId, OffsetClock>,
     /// Overrides of the highest feature level that a replica supports, to simulate older versions.
     pub(crate) levels: BTreeMap<ReplicaId, u16>,
+    /// The time that each access to an archive takes in a simulation, from the next start on.
+    pub(crate) archive_time: Duration,
     /// The simulated duration of each replica's next syncs, where it is not the usual one.
     pub(crate) sync_times: Arc<parking_lot::Mutex<BTreeMap<ReplicaId, Duration>>>,
     pub(crate) engines: BTreeMap<ReplicaId, Arc<dyn OpenEngine>>,
@@ -167,6 +169,7 @@ impl Cluster {
             partitions: Partitions::default(),
             clocks: members.keys().map(|id| (*id, clock())).collect(),
             levels: BTreeMap::new(),
+            archive_time: Duration::ZERO,
             sync_times: Arc::default(),
             engines: BTreeMap::new(),
             archives: BTreeMap::new(),
@@ -311,9 +314,12 @@ impl Cluster {
             self.net.revive(id);
             wiring.net = Some(self.net.net_of(id));
             let times = Arc::clone(&self.sync_times);
+            let archive_time = self.archive_time;
             let takes = move |work| {
                 if work == BlockingWork::LogSync {
                     times.lock().get(&id).copied().unwrap_or(SYNC)
+                } else if work == BlockingWork::Archive {
+                    archive_time
                 } else {
                     Duration::ZERO
                 }

@@ -3,10 +3,10 @@ use crate::engine::FaultInjector;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::machine::level::FLOOR;
-use mux_raft::machine::{Command, State};
 use mux_raft::machine::sending::{AttemptTag, SendingCommand};
-use mux_raft::types::PaymentHash;
+use mux_raft::machine::{Command, State};
 use mux_raft::members::MemberChange;
+use mux_raft::types::PaymentHash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +71,8 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert!(
-            refusal.contains("replica 2 runs muxd") && refusal.contains(&format!("needs feature level {COMMAND_FORMAT}")),
+            refusal.contains("replica 2 runs muxd")
+                && refusal.contains(&format!("needs feature level {COMMAND_FORMAT}")),
             "{refusal}"
         );
     };
@@ -226,7 +227,10 @@ async fn a_release_before_the_previous_one_is_upgraded_only_by_stopping_all_repl
     cluster.levels.remove(&1);
     cluster.start_one(1).await;
     let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(1).stopped()).await.unwrap();
-    assert!(reason.contains("is older than version 0.10.0") && reason.contains("Stop all replicas"), "{reason}");
+    assert!(
+        reason.contains("is older than version 0.10.0") && reason.contains("Stop all replicas"),
+        "{reason}"
+    );
     assert!(!has_written_ahead(&cluster, 1), "the old release must be able to open the store again");
 
     cluster.stop_all().await;

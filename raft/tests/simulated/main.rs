@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
+mod archive_transfer;
 mod cluster;
 mod failover;
 mod failure_detector;

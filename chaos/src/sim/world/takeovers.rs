@@ -86,8 +86,7 @@ impl TakeoverChecker {
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
         let moved_within = MOVED_WITHIN + delay * MESSAGES;
         self.check_stable_streams(health, moved_within);
-        if by_chance || delay > DELAY_MAX
-        {
+        if by_chance || delay > DELAY_MAX {
             return;
         }
         let dead = self.orphans.first().map(|orphan| orphan.owner);

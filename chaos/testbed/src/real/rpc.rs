@@ -1,8 +1,6 @@
 //! An LND client for tests and benchmarks, including calls that the product never makes. The messages declare only the
 //! fields in use.
 
-#![allow(missing_docs, reason = "LND's API reference describes the messages")]
-
 use mux_proto::lnrpc::{ChannelAcceptRequest, ChannelAcceptResponse};
 use mux_proto::mux::v1::AddInvoiceResponse;
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};

@@ -158,7 +158,7 @@ async fn log_time_a_year_ahead_raises_an_alarm_and_confirm_time_corrects_only_ne
     world.step("the journals do not carry the error into a restore");
     world.cluster.lose_replicas().await.unwrap();
     let output = world.restore_and_wait(&backup, &[]).await;
-    assert!(!output.contains("records dated") && output.contains("with muxd 0.10.0 or later"), "{output}");
+    assert!(!output.contains("records dated") && output.contains("with muxd 0.11.0 or later"), "{output}");
     let recovered = PaymentHash::try_from(&*corrected.hash).unwrap();
     assert_eq!(
         world.wait_state(recovered, InvoiceState::Settled).await.decided_at_ms,

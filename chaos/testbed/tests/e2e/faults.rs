@@ -191,8 +191,11 @@ async fn a_full_or_damaged_disk_stops_its_replica_with_an_error_and_loses_no_ack
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_lnd_outage_affects_only_its_link_and_does_not_flood_the_log_output() {
     let mut world = TestCluster::start(|options| options.proxied = true).await;
-    let lines = |world: &TestCluster| (0..3).map(|at| world.log(at).lines().count()).sum::<usize>();
     let alias = world.cluster.lnds[BOB].alias.clone();
+    // A busy machine can cause elections, whose lines do not name the node.
+    let lines = |world: &TestCluster| {
+        (0..3).map(|at| world.log(at).lines().filter(|line| line.contains(&alias)).count()).sum::<usize>()
+    };
 
     world.step("one LND is unreachable from all replicas");
     for ways in &world.cluster.ways {
@@ -216,14 +219,16 @@ async fn a_long_lnd_outage_affects_only_its_link_and_does_not_flood_the_log_outp
         world.wait_state(hash, InvoiceState::Settled).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let status = world.cluster.replicas[0].client.status().await.unwrap();
-    let node = status.front_nodes.iter().find(|node| node.alias == alias).unwrap();
-    assert!(node.link_state.contains("cannot reach"), "{node:?}");
+    wait_until("the status shows the error", || async {
+        let status = world.cluster.replicas[0].client.status().await.ok()?;
+        let node = status.front_nodes.iter().find(|node| node.alias == alias)?;
+        node.link_state.contains("cannot reach").then_some(())
+    })
+    .await;
 
     world.step("the log output is not flooded");
-    let paid = (0..3).map(|at| world.log(at).matches("payment settles").count()).sum::<usize>();
-    let grown = lines(&world) - before;
-    assert!(grown <= paid + 45, "{grown} lines in 10 s, {paid} payments");
+    let (grown, seconds) = (lines(&world) - before, gone.elapsed().as_secs());
+    assert!(grown as u64 <= 4 * seconds, "{grown} lines in {seconds} s");
     let reasons: Vec<_> = (0..3).map(|at| world.reasons_for_losing(at, &alias)).collect();
     println!("{reasons:#?}");
     for (at, reasons) in reasons.iter().enumerate() {

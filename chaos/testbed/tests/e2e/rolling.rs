@@ -5,10 +5,7 @@ mod releases;
 use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments, wait_until};
 use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
-use mux_raft::machine::{
-    command::COMMAND_FORMAT,
-    level::FLOOR,
-};
+use mux_raft::machine::{command::COMMAND_FORMAT, level::FLOOR};
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{StartOptions, until};
 use mux_testbed::payer::PaymentPlan;

@@ -1,7 +1,7 @@
 //! Support for running a replica and simulated LND nodes in one thread: a network without sockets and a clock
 //! that follows tokio's.
 
-#![allow(dead_code, unreachable_pub, missing_docs)] // each test binary uses only part of this module
+#![allow(dead_code, unreachable_pub)] // each test binary uses only part of this module
 
 use async_trait::async_trait;
 use mux_chaos::lndsim::ConnId;

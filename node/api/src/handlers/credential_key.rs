@@ -12,9 +12,9 @@ use mux_proto::mux::v1::credential_key_service_server::CredentialKeyService;
 use mux_proto::mux::v1::{
     CredentialKeyStatus, GetCredentialKeyRequest, ReplicaCredentialKey, SetCredentialKeyRequest,
 };
+use mux_raft::machine::State;
 use mux_raft::machine::credential_key::KeyPhase;
 use mux_raft::machine::definition::DefinitionCommand;
-use mux_raft::machine::{State, level};
 use mux_raft::types::ReplicaId;
 use muxd_replica::audit;
 use muxd_replica::credentials::{KEY_REMEDY, KeyFile, ValidKeys};

@@ -8,7 +8,6 @@ use super::sending::{reconcile, require_budget_admin};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::definition_service_server::DefinitionService;
 use mux_raft::machine::definition::{DefinitionCommand, NAME_BYTES_MAX, NETWORKS_MAX};
-use mux_raft::machine::{State, level};
 use muxd_replica::audit;
 use muxd_replica::config::Lnurl;
 use muxd_replica::definition::{self, PAYERS_ARE_LISTED, SET_UP_SENDING};

@@ -27,7 +27,7 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::archive::LedgerView;
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::{ArchiveUnreadable, State, level};
+use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::Scope;
 use std::ops::Range;
 use std::sync::Arc;

@@ -7,8 +7,8 @@ use mux_proto::mux::v1::recovery_service_server::RecoveryService;
 use mux_proto::mux::v1::{
     ConfirmRecoveryFileRequest, ConfirmRecoveryFileResponse, ResumeClusterRequest, ResumeClusterResponse,
 };
+use mux_raft::machine::Command;
 use mux_raft::machine::recovery::{RecoveryCommand, TlsIssuers};
-use mux_raft::machine::{Command, level};
 use mux_raft::suspension::AWAITS_PROXIES;
 use muxd_replica::rpc;
 use std::sync::Arc;
@@ -85,9 +85,7 @@ impl Context {
     /// Records in the Raft log which CAs have issued this replica's certificates, unless it knows them.
     pub async fn note_issuers(&self) {
         let Some(issuers) = self.certificates.get().map(|installer| installer.issuers()) else { return };
-        let is_due = self.read_cluster(|state| {
-            state.takes_new_work() && !state.knows_issuers(issuers)
-        });
+        let is_due = self.read_cluster(|state| state.takes_new_work() && !state.knows_issuers(issuers));
         if is_due && self.consensus.status().borrow().quorum {
             // The caller repeats this periodically.
             let _ =

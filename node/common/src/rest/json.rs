@@ -72,7 +72,7 @@ impl MessageDescriptors {
 }
 
 /// Appends `text` to `out` as a JSON string.
-pub fn write_text(text: &str, markup: HtmlEscaping, out: &mut String) {
+pub(crate) fn write_text(text: &str, markup: HtmlEscaping, out: &mut String) {
     out.push('"');
     for c in text.chars() {
         match c {

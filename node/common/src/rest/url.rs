@@ -3,7 +3,7 @@
 use anyhow::{anyhow, bail};
 
 /// The maximum number of parameters in a query.
-pub const PARAMETERS_MAX: usize = 100;
+pub(crate) const PARAMETERS_MAX: usize = 100;
 
 /// Decodes percent escapes, such as `%41` to `A`. If `plus` is true, also decodes `+` to a space.
 ///

@@ -18,7 +18,7 @@ const EXPIRY_S: i64 = 7 * 24 * 3_600;
 
 impl LndClient {
     /// Adds an invoice with this preimage, unless LND already has one. Its payment request is discarded.
-    pub async fn store_preimage(&self, preimage: &Preimage) -> Result<(), LndError> {
+    pub(crate) async fn store_preimage(&self, preimage: &Preimage) -> Result<(), LndError> {
         match self.add_invoice(&preimage.0).await {
             Err(error) if error.is_duplicate_invoice() => Ok(()),
             result => result,

@@ -118,7 +118,7 @@ impl SecretCodec {
     }
 
     /// Issues a secret like [`Self::issue_for_hash`], which names the owner in `issuer`.
-    pub fn issue_for_hash_as(
+    pub(crate) fn issue_for_hash_as(
         &self,
         issuer: Issuer,
         terms: &InvoiceTerms,

@@ -73,7 +73,7 @@ impl CheckedConfig {
     /// # Errors
     /// [`ConfigError`] with every problem. Settings in `[security]` count as one, because the caller would run without
     /// them: use [`CheckedConfig::into_parts`].
-    pub fn into_config(mut self) -> Result<Config, ConfigError> {
+    pub(crate) fn into_config(mut self) -> Result<Config, ConfigError> {
         // Such a program treats the nodes of initial join files as configured.
         let webhook_proxy = self.security.definition.webhook_proxy.take();
         self.security.definition = DefinitionSources { webhook_proxy, ..DefinitionSources::default() };

@@ -4,7 +4,7 @@ use figment::value::{Dict, Value};
 use muxd_common::config::ConfigReader;
 use serde::{Deserialize, Serialize};
 
-/// The Helm chart sets the default with this variable.
+/// The Helm chart of 0.10.0 sets the default with this variable.
 const CHART_VARIABLE: &str = "MUXD_MIN_RECEIVABLE_SAT";
 
 /// The `[monitoring]` section.

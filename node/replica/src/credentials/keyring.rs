@@ -144,7 +144,7 @@ impl Keyring {
     }
 
     /// Returns the keys in all files, whether they are valid or not.
-    pub fn stored_keys(&self) -> Vec<Arc<ClusterKeys>> {
+    pub(crate) fn stored_keys(&self) -> Vec<Arc<ClusterKeys>> {
         let files = self.files.read();
         let all = files.iter().flatten().flat_map(|loaded| loaded.previous.iter().chain([&loaded.own]));
         all.map(|numbered| Arc::clone(&numbered.keys)).collect()

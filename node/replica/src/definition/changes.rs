@@ -7,7 +7,7 @@ use crate::ip_network::Network;
 use crate::joined::reference;
 use mux_raft::machine::definition::{DefinitionCommand, Join, JoinTerms, PayingTerms};
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodePolicy};
-use mux_raft::machine::{Command, State, level};
+use mux_raft::machine::{Command, State};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::EndpointConfig;
 use muxd_lightning::keys::DefinitionKey;
@@ -67,8 +67,7 @@ impl Definition {
         // Signed terms would let a marker select the macaroon of an initial join file.
         let is_in_use = !reference::is_joined(&request.access)
             && state.has_unchecked_path(&request.node, &request.access);
-        if (request.is_budget_admin || is_in_use) && !is_paying && state.takes_new_work()
-        {
+        if (request.is_budget_admin || is_in_use) && !is_paying && state.takes_new_work() {
             let join = Join { file: None, ..self.sign(state, request, None, false) };
             return DefinitionCommand::Join(Box::new(join)).into();
         }

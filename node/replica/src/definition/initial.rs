@@ -9,7 +9,7 @@ use crate::joined::reference;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::definition::{DefinitionCommand, Join, NAME_BYTES_MAX};
 use mux_raft::machine::model::{FrontNode, FrontNodeAccess};
-use mux_raft::machine::{Command, Reply, State, level};
+use mux_raft::machine::{Command, Reply, State};
 use mux_raft::types::ReplicaId;
 use muxd_front_node::FrontNodeConfig;
 use std::sync::Arc;

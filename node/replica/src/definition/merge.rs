@@ -68,14 +68,14 @@ impl Effective {
 
     /// Returns whether the restore has the payments of every node, so that no operator must check the list of payers. That
     /// list may be outdated, or another replica may have had a longer one.
-    pub fn has_all_payments(&self, state: &State) -> bool {
+    pub(crate) fn has_all_payments(&self, state: &State) -> bool {
         let mut nodes = state.front_nodes().map(|front| &front.node).chain(self.fronts.keys());
         self.knows_all_payers(state) && nodes.all(|node| state.has_all_payments_of(node))
     }
 
     /// Returns the nodes whose payments a reconciliation must read. Only the budget admin, or an operator who can edit the
     /// configuration, can give up a lost one.
-    pub fn payers_to_reconcile(&self, state: &State) -> BTreeSet<NodePubkey> {
+    pub(crate) fn payers_to_reconcile(&self, state: &State) -> BTreeSet<NodePubkey> {
         let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
         used.copied().chain(self.possible_payers()).collect()
     }

@@ -151,7 +151,7 @@ impl ReplicaPlan {
 
     /// Returns the API address for clients. Uses the Raft host if the API listens on all interfaces.
     #[must_use]
-    pub fn api_address(&self) -> String {
+    pub(crate) fn api_address(&self) -> String {
         let ip = self.api_listen.ip();
         let host = if ip.is_unspecified() { host(&self.raft_address) } else { ip.to_string() };
         if host.contains(':') {

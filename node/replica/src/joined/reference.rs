@@ -83,7 +83,7 @@ pub(crate) fn path(node: &NodePubkey, access: &FrontNodeAccess, dir: &Path) -> P
 }
 
 /// Returns the pseudo-path of a stored macaroon.
-pub fn stored_path(name: &str) -> PathBuf {
+pub(crate) fn stored_path(name: &str) -> PathBuf {
     format!("{PREFIX}{name}").into()
 }
 

@@ -8,7 +8,6 @@ use super::supervisor::{Supervisor, SupervisorContext};
 use super::view::{CurrentConnection, FrontNodeView, NodeFacts};
 use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
-use crate::config::Security;
 use crate::definition::Definition;
 use crate::zones::Zones;
 use futures::stream::{FuturesUnordered, StreamExt as _};

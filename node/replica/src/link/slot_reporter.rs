@@ -1,7 +1,7 @@
 //! Keeps the Raft log's record of each channel's HTLC slots equal to LND's channel list.
 
 use super::core::MonotonicMs;
-use mux_raft::machine::{CHANNEL_SLOTS_MAX, Command, SLOTS_PER_ENTRY_MAX, State, level};
+use mux_raft::machine::{CHANNEL_SLOTS_MAX, Command, SLOTS_PER_ENTRY_MAX, State};
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;
 
@@ -22,10 +22,7 @@ impl SlotReporter {
 
     /// Returns the command to propose, if the state differs from the list.
     pub(super) fn check(&mut self, node: NodePubkey, state: &State, now: MonotonicMs) -> Option<Command> {
-        let listed = self
-            .unreported
-            .as_ref()
-            .filter(|_| now >= self.check_at && state.takes_new_work())?;
+        let listed = self.unreported.as_ref().filter(|_| now >= self.check_at && state.takes_new_work())?;
         let recorded: BTreeMap<_, _> = state.channel_slots(&node).collect();
         let changed = listed
             .iter()

@@ -144,20 +144,12 @@ pub fn list_permissions() -> ListPermissionsResponse {
 
 /// Implements `CheckMacaroonPermissions`, which checks whether a macaroon grants the given permissions to this caller.
 ///
+/// Only the macaroons of `application` are valid, or without one the cluster-wide ones. A service that delegates its own
+/// authorization to this call therefore never accepts another scope's macaroon.
+///
 /// # Errors
-/// The macaroon is invalid, is an application's or lacks a permission, or the request is inconsistent.
+/// The macaroon is invalid or lacks a permission, or the request is inconsistent.
 pub fn check_permissions(
-    bakery: &Bakery,
-    request: &CheckMacPermRequest,
-    caller: &Caller,
-    keys: &dyn RootKeys,
-) -> Result<CheckMacPermResponse, Status> {
-    check_permissions_as(None, bakery, request, caller, keys)
-}
-
-/// Like [`check_permissions`], but only the macaroons of `application` are valid, or without one the cluster-wide ones.
-/// A service that delegates its own authorization to this call therefore never accepts another scope's macaroon.
-pub fn check_permissions_as(
     application: Option<&Application>,
     bakery: &Bakery,
     request: &CheckMacPermRequest,

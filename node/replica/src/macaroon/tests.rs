@@ -264,7 +264,7 @@ fn permissions_are_listed_per_method_and_checked_against_a_macaroon() {
             full_method: full_method.into(),
             check_default_perms_from_full_method: by_method,
         };
-        let answer = check_permissions(&bakery(), &request, &caller(), &|_| false);
+        let answer = check_permissions(None, &bakery(), &request, &caller(), &|_| false);
         answer.map(|answer| answer.valid).map_err(|status| (status.code(), status.message().to_owned()))
     };
     assert_eq!(check("invoices:write", "", false), Ok(true));

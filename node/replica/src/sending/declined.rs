@@ -2,7 +2,6 @@
 
 use super::Sender;
 use super::timers::{CALL_TIMEOUT, RETRY_PAUSE};
-use mux_raft::machine::level;
 use mux_raft::machine::sending::{DECLINED_MAX, SendingCommand};
 use mux_raft::types::{ApplicationId, PaymentHash, Scope};
 use muxd_common::task;

@@ -73,6 +73,7 @@ impl Sender {
             (self.consensus.suspension().is_some(), "the cluster is suspended"),
             (self.needs_reconciliation(), "the restored cluster has not reconciled its payments"),
             (!has_quorum, "this replica has no quorum"),
+            (!self.read(|state| state.takes_new_work()), mux_raft::floor::CAUSE),
             (is_disk_low, "the cluster is low on disk space"),
         ];
         let mut payers = Vec::new();

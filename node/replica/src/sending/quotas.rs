@@ -111,7 +111,7 @@ impl Quota {
     }
 
     /// Waits until the caller may ask the paying nodes about a hash.
-    pub async fn pace_lookup(&self) {
+    pub(crate) async fn pace_lookup(&self) {
         self.lookups.turn().await;
     }
 

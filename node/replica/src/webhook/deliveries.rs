@@ -232,7 +232,7 @@ impl<C: ScheduledChange> Schedule<C> {
 
     /// Skips the events before `first`, which are no longer retained. Returns the first and last undelivered sequence
     /// numbers among them, if there are any.
-    pub fn skip_to(&mut self, first: u64) -> Option<(u64, u64)> {
+    pub(crate) fn skip_to(&mut self, first: u64) -> Option<(u64, u64)> {
         let kept = self.unread.split_off(&first);
         let lost = std::mem::replace(&mut self.unread, kept);
         let (next, last) = (self.read.saturating_add(1), first.saturating_sub(1));
@@ -250,7 +250,7 @@ impl<C: ScheduledChange> Schedule<C> {
     }
 
     /// Schedules all failed events for an immediate retry, and resets their backoff and retry period.
-    pub fn hurry(&mut self, now: Duration) {
+    pub(crate) fn hurry(&mut self, now: Duration) {
         for (due, sequence) in std::mem::take(&mut self.again) {
             self.postpone(sequence, due, now.min(due));
             if let Some(waiting) = self.waiting.get_mut(&sequence) {
@@ -416,7 +416,7 @@ impl<C: ScheduledChange> Schedule<C> {
 
     /// Returns whether there is enough progress for a checkpoint.
     #[must_use]
-    pub fn has_news(&self) -> bool {
+    pub(crate) fn has_news(&self) -> bool {
         let open = [self.unread.first(), self.waiting.keys().next(), self.deferred_dead_letters().next()];
         let done = open.into_iter().flatten().min().map_or(self.read, |first| first.saturating_sub(1));
         self.is_worth_noting || !self.dead.is_empty() || done.saturating_sub(self.noted) >= IDLE_STEP

@@ -307,8 +307,8 @@ fn unconfirmed(aliases: &[String]) -> String {
         return String::new();
     }
     format!(
-        "\nWARNING: the restore did not contact {}: the backup has no valid MAC for the address, as is usual before version \
-         0.9.0, and the macaroon is too broad to risk. To avoid this gap, repeat the restore before you start a replica, and \
+        "\nWARNING: the restore did not contact {}: the backup has no valid MAC for the address (an old \
+         backup has none), and the macaroon is too broad to risk. To avoid this gap, repeat the restore before you start a replica, and \
          describe each such node yourself: with --join and its join file, or with a [[front_nodes]] block in --config. \
          Otherwise the new cluster has no link to the node, whose pending HTLCs can expire, until you repeat its `muxcli \
          front-node add` with --config.\n",

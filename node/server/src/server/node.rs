@@ -370,7 +370,7 @@ impl Node {
     }
 
     /// Closes the API's streams and aborts the calls that wait for a decision.
-    pub fn end_streams(&self) {
+    pub(crate) fn end_streams(&self) {
         self.streams.cancel();
     }
 

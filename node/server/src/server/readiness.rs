@@ -52,7 +52,7 @@ impl Readiness {
     }
 
     /// Sets the number of HTLCs whose state LND has not yet confirmed after a restore.
-    pub fn set_in_doubt(&self, htlcs: u64) {
+    pub(crate) fn set_in_doubt(&self, htlcs: u64) {
         self.undetermined.store(htlcs, Ordering::Relaxed);
     }
 
@@ -89,7 +89,7 @@ impl Readiness {
 
     /// Returns the results of all checks that `work` requires.
     #[must_use]
-    pub fn checks_for(&self, work: CallClass) -> Vec<Check> {
+    pub(crate) fn checks_for(&self, work: CallClass) -> Vec<Check> {
         let mut checks: Vec<Check> =
             self.checks().into_iter().filter(|check| !does_without(work, check.name)).collect();
         if work == CallClass::WithoutQuorum {

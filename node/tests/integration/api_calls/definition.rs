@@ -9,7 +9,6 @@ use mux_proto::mux::v1::{
     SetCredentialKeyRequest, SetSendingRequest, SetWebhookNetworksRequest, UpdateDefinitionRequest,
 };
 use mux_raft::consensus::Consensus as _;
-use mux_raft::machine::Command;
 use muxd_replica::config::Lnurl;
 use tonic::Code;
 

@@ -137,12 +137,6 @@ pub fn roll(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
 #[error("archive: {0}")]
 pub struct ArchiveUnreadable(pub String);
 
-impl ArchiveUnreadable {
-    pub fn no_payments() -> Self {
-        Self("this implementation cannot look up outgoing payments".into())
-    }
-}
-
 /// The archive lookups needed to apply an entry. Records outside `tip` may exist and must be ignored.
 pub trait ArchiveLookup: fmt::Debug {
     /// Returns the latest record of the invoice with this hash. An open invoice in memory supersedes its record.
@@ -171,11 +165,9 @@ pub trait ArchiveLookup: fmt::Debug {
     /// Fails if the archive cannot be read. The default always fails, because "not found" would allow a second payment.
     fn payment(
         &self,
-        _tip: &ArchiveTip,
-        _hash: &PaymentHash,
-    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        Err(ArchiveUnreadable::no_payments())
-    }
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable>;
 
     /// Returns the latest finished internal payment with this hash.
     ///
@@ -183,11 +175,9 @@ pub trait ArchiveLookup: fmt::Debug {
     /// As for [`Self::payment`].
     fn internal_payment(
         &self,
-        _tip: &ArchiveTip,
-        _hash: &PaymentHash,
-    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        Err(ArchiveUnreadable::no_payments())
-    }
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable>;
 
     /// Returns an application's latest finished or refused payment with this hash.
     ///
@@ -195,12 +185,10 @@ pub trait ArchiveLookup: fmt::Debug {
     /// As for [`Self::payment`].
     fn owned_payment(
         &self,
-        _tip: &ArchiveTip,
-        _owner: ApplicationId,
-        _hash: &PaymentHash,
-    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        Err(ArchiveUnreadable::no_payments())
-    }
+        tip: &ArchiveTip,
+        owner: ApplicationId,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable>;
 
     /// Returns up to `limit` starts and ends of finished outgoing payments, oldest first, each with its sequence number.
     /// They are from the records that have at least the number `first_record`, also beyond the tip.
@@ -209,12 +197,10 @@ pub trait ArchiveLookup: fmt::Debug {
     /// As for [`Self::payment`].
     fn payment_events(
         &self,
-        _first_record: u64,
-        _numbers: RangeInclusive<u64>,
-        _limit: usize,
-    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
-        Err(ArchiveUnreadable::no_payments())
-    }
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable>;
 
     /// Returns a record within the tip's range, and the rolling hash after it.
     ///
@@ -222,13 +208,11 @@ pub trait ArchiveLookup: fmt::Debug {
     /// Fails if the archive cannot be read or lacks the record.
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable>;
 
-    /// Returns the extension of a record within the tip's range. The default implementation stores none.
+    /// Returns the extension of a record within the tip's range.
     ///
     /// # Errors
     /// Fails if the archive cannot be read or lacks the record.
-    fn extension(&self, _number: u64) -> Result<RecordExtension, ArchiveUnreadable> {
-        Ok(RecordExtension::default())
-    }
+    fn extension(&self, number: u64) -> Result<RecordExtension, ArchiveUnreadable>;
 }
 
 /// An archive without records, for states that have never archived anything.
@@ -263,6 +247,27 @@ impl ArchiveLookup for EmptyArchive {
         _: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         Ok(None)
+    }
+
+    fn payment_events(
+        &self,
+        _: u64,
+        _: RangeInclusive<u64>,
+        _: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        Ok(Vec::new())
+    }
+
+    fn internal_payment(
+        &self,
+        _: &ArchiveTip,
+        _: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Ok(None)
+    }
+
+    fn extension(&self, number: u64) -> Result<RecordExtension, ArchiveUnreadable> {
+        self.record(number).map(|_| RecordExtension::default())
     }
 
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {

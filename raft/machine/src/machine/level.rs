@@ -22,11 +22,12 @@
 //! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination; front nodes that have left the configuration; internal payments; a stateless invoice displaces a hold invoice with its hash |
 //! | 15 | 0.11.0 | the caller can cancel an outgoing payment; hold invoices use the nodes that keep a channel's id through a close, instead of verified channels |
 
+use super::State;
 use super::applications::ApplicationCommand;
+use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
 use super::offers::OfferCommand;
 use super::sending::SendingCommand;
-use super::{ApplyEffects, State};
 
 /// The environment variable that holds the level down, so that an upgrade can be rolled back.
 pub const HOLD_VARIABLE: &str = "MUXD_FEATURE_LEVEL_HOLD";
@@ -51,14 +52,14 @@ pub const REMOVAL_FAILS_SETS: u16 = 3;
 pub const VOIDED: u16 = 3;
 
 /// The feature level from which a replica may take over a failed owner's stream and claim the link afterwards.
-pub const CLAIMS: u16 = 4;
+pub(crate) const CLAIMS: u16 = 4;
 
 /// The feature level from which a stale or unknown block height at a front node no longer fails its HTLCs. The cluster
 /// checks them against the other nodes' heights, or waits for a height.
-pub const HEIGHTS: u16 = 4;
+pub(crate) const HEIGHTS: u16 = 4;
 
 /// The feature level from which an HTLC whose outcome is unknown after a restore delays only its own payment.
-pub const DOUBT_OF_SETS: u16 = 4;
+pub(crate) const DOUBT_OF_SETS: u16 = 4;
 
 /// The feature level from which a new replica can take the member slot of a replica that lost its disk.
 pub const SEATS: u16 = 4;
@@ -103,13 +104,13 @@ pub const APPLICATIONS: u16 = 12;
 pub const OFFERS: u16 = 12;
 
 /// The feature level from which the cluster keeps a reserve of disk space: see [`super::disk_space`].
-pub const DISK_SPACE: u16 = 13;
+pub(crate) const DISK_SPACE: u16 = 13;
 
 /// The feature level from which the state holds the HTLCs that links gave up without proposing them: see `refusals`.
 pub const REFUSALS: u16 = 13;
 
 /// The feature level from which the state records corrections of the time: see [`super::clock`].
-pub const CLOCK: u16 = 13;
+pub(crate) const CLOCK: u16 = 13;
 
 /// The feature level from which one application cannot use up what the others need: see [`super::shares`].
 pub const SHARES: u16 = 13;
@@ -119,7 +120,7 @@ pub const RETENTION_SKIPS: u16 = 13;
 
 /// The feature level from which a restored cluster has a fence token and takes late receipts, and from which the tags of
 /// outgoing payments are signed: see [`super::recovery`].
-pub const LINEAGE: u16 = 13;
+pub(crate) const LINEAGE: u16 = 13;
 
 /// The feature level from which commands, records and snapshots have tagged fields: see [`super::extension`].
 pub const EXTENSIONS: u16 = 13;
@@ -137,10 +138,10 @@ pub const CANCELED_PAYMENTS: u16 = 15;
 pub const LEDGER: u16 = 13;
 
 /// The feature level from which a late receipt removes the settle intent of the invoice that it replaces.
-pub const SUPERSEDED_INTENTS: u16 = 14;
+pub(crate) const SUPERSEDED_INTENTS: u16 = 14;
 
 /// The feature level from which no limit prevents an attempt that only tracks, and a failed payment keeps its destination.
-pub const KEPT_REPORTS: u16 = 14;
+pub(crate) const KEPT_REPORTS: u16 = 14;
 
 /// The feature level from which the leader proposes [`Command::WidenMargin`].
 pub const WIDE_MARGIN: u16 = 14;
@@ -150,10 +151,10 @@ pub const HEADS: u16 = 14;
 
 /// The feature level from which a restored cluster remembers unexplained HTLCs, the journals record that it refuses earlier
 /// invoices, and the state has the issuers of the replicas' certificates: see [`super::recovery`].
-pub const RESTORE_RECORDS: u16 = 14;
+pub(crate) const RESTORE_RECORDS: u16 = 14;
 
 /// The feature level from which the state records that a front node has left the configuration.
-pub const LEFT_NODES: u16 = 14;
+pub(crate) const LEFT_NODES: u16 = 14;
 
 /// The feature level from which the cluster can pay its own invoices without a route: see [`super::internal`].
 pub const INTERNAL: u16 = 14;

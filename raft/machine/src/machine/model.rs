@@ -25,10 +25,10 @@ pub const LND_INTERCEPT_DELTA: BlockHeight = 22;
 pub const HEIGHT_FRESH_MS: LogTimeMs = 60_000;
 
 /// The minimum number of blocks assumed to have been mined since a stale tip was reported.
-pub const UNSEEN_BLOCKS_MIN: BlockHeight = 6;
+pub(crate) const UNSEEN_BLOCKS_MIN: BlockHeight = 6;
 
 /// The block interval in milliseconds assumed for a stale tip: half the average interval.
-pub const UNSEEN_BLOCK_MS: LogTimeMs = 300_000;
+pub(crate) const UNSEEN_BLOCK_MS: LogTimeMs = 300_000;
 
 /// The time in milliseconds without a report from the link owner after which a session is no longer live.
 pub const SESSION_FRESH_MS: LogTimeMs = 3_000;
@@ -38,7 +38,7 @@ pub const SESSION_FRESH_MS: LogTimeMs = 3_000;
 pub const INTERRUPTION_MS: LogTimeMs = 10_000;
 
 /// The maximum distance in blocks from the median height before a front node's height is flagged as implausible.
-pub const HEIGHT_DEVIATION_MAX: BlockHeight = 6;
+pub(crate) const HEIGHT_DEVIATION_MAX: BlockHeight = 6;
 
 /// The gap in log time (no quorum or no leader), in milliseconds, above which timers get a grace period of
 /// [`GAP_GRACE_MS`].

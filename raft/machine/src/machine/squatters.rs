@@ -21,7 +21,7 @@ const DISPLACED_MAX: usize = 256;
 impl Invoice {
     /// Returns whether this unpaid hold invoice must give way to an invoice with its hash, these terms and this secret.
     #[must_use]
-    pub fn gives_way_to(&self, terms: &InvoiceTerms, secret: &PaymentSecret) -> bool {
+    pub(crate) fn gives_way_to(&self, terms: &InvoiceTerms, secret: &PaymentSecret) -> bool {
         let is_unpaid = match self.state {
             InvoiceState::Open | InvoiceState::Canceled | InvoiceState::Expired => true,
             InvoiceState::Accepted => planted(Mutant::DisplacesAccepted),

@@ -390,7 +390,8 @@ impl StoreReader {
     }
 
     pub(super) fn record(&self, number: u64) -> Result<Option<StoredRecord>, StoreError> {
-        let found = self.records()?.get(number)?;
+        let table = self.records()?;
+        let found = table.get(number)?;
         found.map(|value| StoredRecord::decode(number, value.value())).transpose()
     }
 
@@ -401,7 +402,8 @@ impl StoreReader {
 
     /// Returns the rolling hash after a record, without decoding the record.
     pub(super) fn hash_after(&self, number: u64) -> Result<Option<[u8; 32]>, StoreError> {
-        let found = self.records()?.get(number)?;
+        let table = self.records()?;
+        let found = table.get(number)?;
         found.map(|value| record::hash_after(number, value.value())).transpose()
     }
 

@@ -170,7 +170,8 @@ impl<'a> BootstrapRules<'a> {
             return BootstrapStep::Wait(BootstrapWaitReason::OtherList(*other));
         }
         if self.ready {
-            let consenting = statuses.iter().filter(|(_, status)| status.would_found).count().saturating_add(1);
+            let consenting =
+                statuses.iter().filter(|(_, status)| status.would_found).count().saturating_add(1);
             return if written.is_some() || self.is_majority(consenting) {
                 BootstrapStep::Begin
             } else {

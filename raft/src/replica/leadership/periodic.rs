@@ -1,6 +1,6 @@
 use super::{AppliedTime, unresponsive};
 use crate::clock::{ClockAgreement, ClockComparison};
-use crate::machine::{Command, State, level};
+use crate::machine::{Command, State};
 use crate::members::MemberView;
 use crate::replica::core::{LocalReplica, ReplicaCore};
 use crate::replica::propose::Proposer;

@@ -4,8 +4,8 @@
 //! has caught up. The same rules apply as for a manual change. The leader never removes a member automatically.
 
 use super::{ChangeOutcome, Membership, PAUSE, another_change};
-use crate::machine::{Command, level};
-use crate::members::{MemberChange, MemberError, PROMOTE_LAG_MAX, Refusal, RefusalKind};
+use crate::machine::Command;
+use crate::members::{MemberChange, MemberError, PROMOTE_LAG_MAX};
 use crate::replica::peer_status::{peer_status, status_at};
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;

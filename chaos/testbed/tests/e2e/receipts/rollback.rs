@@ -107,7 +107,7 @@ mod slow {
     use super::*;
     use mux_proto::lnrpc;
     use mux_proto::mux::proxy::v1::{SealedRecord, UpdateJournalRequest};
-    use mux_raft::machine::level;
+
     use muxd_front_node::{EndpointConfig, LocalLnd, TlsNet};
     use std::sync::Arc;
 
@@ -139,14 +139,14 @@ mod slow {
     #[ignore = "waits for the fence in real time"]
     async fn an_old_majority_is_suspended_and_the_newest_replica_keeps_its_data() {
         let mut world = TestCluster::with_proxies().await;
-            let lost = world.work_after_a_snapshot().await;
-            world.cluster.put_back_volumes(&[0, 1]).await.unwrap();
-            (0..2).for_each(|at| world.cluster.restart_replica(at).unwrap());
-            world.wait_status(OUTDATED, true).await;
-            world.cluster.restart_replica(2).unwrap();
-            world.assert_suspended(&lost).await;
-            assert!(world.cluster.replicas[2].process.is_running() && !world.log(2).contains("older copy"));
-            world.repair(2, lost).await;
+        let lost = world.work_after_a_snapshot().await;
+        world.cluster.put_back_volumes(&[0, 1]).await.unwrap();
+        (0..2).for_each(|at| world.cluster.restart_replica(at).unwrap());
+        world.wait_status(OUTDATED, true).await;
+        world.cluster.restart_replica(2).unwrap();
+        world.assert_suspended(&lost).await;
+        assert!(world.cluster.replicas[2].process.is_running() && !world.log(2).contains("older copy"));
+        world.repair(2, lost).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -179,37 +179,34 @@ mod slow {
     #[ignore = "waits for the fence in real time"]
     async fn a_backup_of_an_abandoned_branch_leaves_a_gap_and_an_earlier_one_recovers_the_payment() {
         let mut world = TestCluster::with_proxies().await;
-            let (paid, before) = (world.invoice(AMOUNT_MSAT).await, world.covering_backup().await);
-            let files: Vec<_> =
-                world.cluster.replicas.iter().map(|one| one.dir.join("data/suspension")).collect();
-            let knows = || async { files.iter().all(|file| file.exists()).then_some(()) };
-            wait_until("every replica knows that a proxy has a head", knows).await;
-            world.cluster.copy_volumes().unwrap();
-            world.cluster.wait_ready(SOON).await.unwrap();
-            world.collect(&paid).await;
-            world.wait_copied(&before).await;
+        let (paid, before) = (world.invoice(AMOUNT_MSAT).await, world.covering_backup().await);
+        let files: Vec<_> =
+            world.cluster.replicas.iter().map(|one| one.dir.join("data/suspension")).collect();
+        let knows = || async { files.iter().all(|file| file.exists()).then_some(()) };
+        wait_until("every replica knows that a proxy has a head", knows).await;
+        world.cluster.copy_volumes().unwrap();
+        world.cluster.wait_ready(SOON).await.unwrap();
+        world.collect(&paid).await;
+        world.wait_copied(&before).await;
 
-            world.step("the operator resumes the old data while the proxies are down, and takes a backup");
-            world.cluster.put_back_volumes(&[0, 1, 2]).await.unwrap();
-            world.kill_proxies().await;
-            world.cluster.start_replicas().unwrap();
-            world.wait_awaiting_proxies(paid.1).await;
-            world.cli(0, &["cluster", "resume", "--yes"]).await;
-            world.cli(0, &["settings", "--webhooks-allow", "10.0.0.0/8"]).await;
-            let abandoned = world.cluster.save_backup("abandoned").await.unwrap();
-            for lnd in [ALICE, BOB] {
-                world.cluster.restart_proxy(lnd).await.unwrap();
-            }
-            world.wait_status(OUTDATED, true).await;
-            world.cluster.kill_replicas().await.unwrap();
-            let drill = world.cluster.restore_from_file(&abandoned, &["--dry-run"]).await.unwrap();
-            assert!(
-                drill.code == Some(3) && drill.out.contains("rolled back before this backup"),
-                "{drill:?}"
-            );
-            world.start_from_file(&before, &[]).await;
-            world.wait_state(paid.1, InvoiceState::Settled).await;
-            world.assert_refused(&paid.0).await;
+        world.step("the operator resumes the old data while the proxies are down, and takes a backup");
+        world.cluster.put_back_volumes(&[0, 1, 2]).await.unwrap();
+        world.kill_proxies().await;
+        world.cluster.start_replicas().unwrap();
+        world.wait_awaiting_proxies(paid.1).await;
+        world.cli(0, &["cluster", "resume", "--yes"]).await;
+        world.cli(0, &["settings", "--webhooks-allow", "10.0.0.0/8"]).await;
+        let abandoned = world.cluster.save_backup("abandoned").await.unwrap();
+        for lnd in [ALICE, BOB] {
+            world.cluster.restart_proxy(lnd).await.unwrap();
+        }
+        world.wait_status(OUTDATED, true).await;
+        world.cluster.kill_replicas().await.unwrap();
+        let drill = world.cluster.restore_from_file(&abandoned, &["--dry-run"]).await.unwrap();
+        assert!(drill.code == Some(3) && drill.out.contains("rolled back before this backup"), "{drill:?}");
+        world.start_from_file(&before, &[]).await;
+        world.wait_state(paid.1, InvoiceState::Settled).await;
+        world.assert_refused(&paid.0).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! Tests that a link deducts the inbound discount of an HTLC's channel from the fee of the route hint.
 
 use super::lnd::{TestLnd, until};
-use super::payments::{new_log, AMOUNT, CHANNEL, TIME, hash, htlc, start_links};
+use super::payments::{AMOUNT, CHANNEL, hash, htlc, new_log, start_links};
 use mux_proto::lndsim::v1::AddHtlcRequest;
 use mux_proto::routerrpc::ResolveHoldForwardAction::{self as Action, Fail, Settle};
 use mux_raft::consensus::Consensus as _;

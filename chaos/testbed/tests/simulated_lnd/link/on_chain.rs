@@ -2,7 +2,7 @@
 //! two lookups, or if the link moves.
 
 use super::lnd::{TestLnd, until};
-use super::payments::{new_log, AMOUNT, TIME, hash, htlc, start_links};
+use super::payments::{AMOUNT, hash, htlc, new_log, start_links};
 use super::takeover::ReplicaView;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, ForceCloseRequest, MineBlocksRequest, OpenChannelRequest, SetStageLimitRequest, Stage,

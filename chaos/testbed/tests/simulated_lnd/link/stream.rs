@@ -1,7 +1,7 @@
 //! Tests how a link opens, keeps and reopens its interceptor stream.
 
 use super::lnd::{LINK_CERT, LINK_MACAROON, TestLnd, WINDOW_BYTES, until};
-use super::payments::{new_log, CHANNEL, POLICY, TIME, TestScreener, forward, hash, htlc};
+use super::payments::{CHANNEL, POLICY, TestScreener, forward, hash, htlc, new_log};
 use crate::support::{connect, take_slot};
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, AddHtlcsRequest, DropFinalEventsRequest, FreezeReadsRequest, Power, SetHeightRequest,

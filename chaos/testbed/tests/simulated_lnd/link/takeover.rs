@@ -1,7 +1,7 @@
 //! Tests the handover of a front node's interceptor stream between two replicas.
 
 use super::lnd::{TIMEOUT, TestLnd, until};
-use super::payments::{new_log, TIME, htlc, start_links};
+use super::payments::{htlc, new_log, start_links};
 use mux_proto::routerrpc::ResolveHoldForwardAction::Settle;
 use mux_raft::consensus::{
     Committed, Consensus, Member, ProposeError, RaftStatus, StateCell, TakeoverRequests,

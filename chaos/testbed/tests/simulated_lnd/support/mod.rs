@@ -1,6 +1,6 @@
 //! A client for the simulated LND that pins the node's certificate and sends its macaroon.
 
-#![allow(dead_code, unreachable_pub, missing_docs)] // shared test code
+#![allow(dead_code, unreachable_pub)] // shared test code
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

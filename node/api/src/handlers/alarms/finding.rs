@@ -38,7 +38,7 @@ impl Finding {
     }
 
     #[must_use]
-    pub fn about_replica(self, id: ReplicaId) -> Self {
+    pub(crate) fn about_replica(self, id: ReplicaId) -> Self {
         self.about(Label::Replica, &id.to_string())
     }
 

@@ -19,7 +19,10 @@ const LIMITS: [(&Entry, &str); 6] = [
 
 pub(super) fn headline(context: &Context, overview: &GetOverviewResponse, findings: &[Finding]) -> Headline {
     let is_full = context.read_cluster(State::disk_stage) == DiskStage::NoPayments;
-    let refusal = context.consensus.suspension().or_else(|| is_full.then(|| "disk space is low".to_owned()));
+    let is_below_floor = overview.quorum && !context.read_cluster(State::takes_new_work);
+    let cause =
+        is_below_floor.then_some(mux_raft::floor::CAUSE).or_else(|| is_full.then_some("disk space is low"));
+    let refusal = context.consensus.suspension().or_else(|| cause.map(str::to_owned));
     let (state, text) = judge(overview, findings, refusal.as_deref());
     Headline { state: state.to_owned(), text }
 }

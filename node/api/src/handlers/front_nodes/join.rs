@@ -1,6 +1,6 @@
 //! `mux.v1.JoinService`.
 
-use super::{access, check, cltv_delta, configured, endpoints_of, find, link_config, policy, pubkey};
+use super::{access, check, cltv_delta, configured, find, link_config, policy, pubkey};
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline, fresh_request};
 use crate::handlers::error::ApiError;
@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mux_proto::mux::v1::join_service_server::JoinService;
 use mux_proto::mux::v1::{AddFrontNodeRequest, FrontNodeInfo, JoinFrontNodeRequest, JoinFrontNodeResponse};
+use mux_raft::machine::Command;
 use mux_raft::machine::definition::DefinitionCommand;
 use mux_raft::machine::model::FrontNodeAccess;
-use mux_raft::machine::{Command, State, level};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::{credential, encoded};
 use muxd_common::macaroon::Macaroon;
@@ -24,7 +24,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
-
 
 const MACAROON_BYTES_MAX: usize = 16 * 1024;
 
@@ -103,7 +102,9 @@ pub(in crate::handlers) async fn join(
     let warning = if has_paying && context.definition.local().excludes_payer(&node) {
         Some(format!("sending through {alias} stays off, because {PAYERS_ARE_LISTED}"))
     } else if has_paying && !sending {
-        Some(format!("sending through {alias} stays off until you run `muxcli front-node sending {alias} on`"))
+        Some(format!(
+            "sending through {alias} stays off until you run `muxcli front-node sending {alias} on`"
+        ))
     } else {
         (sending && context.sender.needs_reconciliation())
             .then(|| format!("no payment can start yet, because {}", not_reconciled()))
@@ -177,13 +178,12 @@ async fn prepare(
     }
     let mut config = link_config(context, node, &settings.alias, (policy, &access));
     let alias = settings.alias;
-        let paying_marker = macaroons.get(1).map(|paying| paying.marker.clone());
-        let request =
-            JoinRequest { node, alias, policy, access: access.clone(), paying_marker, is_budget_admin };
-        let join = context.read_cluster(|state| definition.join(state, request));
-        let join = join.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+    let paying_marker = macaroons.get(1).map(|paying| paying.marker.clone());
+    let request = JoinRequest { node, alias, policy, access: access.clone(), paying_marker, is_budget_admin };
+    let join = context.read_cluster(|state| definition.join(state, request));
+    let join = join.map_err(|denied| Status::permission_denied(denied.to_string()))?;
     // The API never changes the address of a configured node.
-        let endpoints = context.read_cluster(|state| definition.configured_endpoints(state, &join));
+    let endpoints = context.read_cluster(|state| definition.configured_endpoints(state, &join));
     let command = DefinitionCommand::Join(Box::new(join)).into();
     let is_certificate_replaced =
         endpoints.iter().flatten().any(|endpoint| matches!(endpoint.tls_cert, CertificateSource::Log(_)));

@@ -8,7 +8,7 @@ use crate::handlers::console::call_all;
 use crate::handlers::context::Context;
 use mux_raft::machine::definition::DefinitionCommand;
 use mux_raft::machine::model::FrontNodeMode;
-use mux_raft::machine::{Command, State, level};
+use mux_raft::machine::{Command, State};
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,7 +62,7 @@ fn doubtful(context: &Context, state: &State) -> Vec<NodePubkey> {
 
 fn change(state: &State, node: NodePubkey, has_left: bool) -> Option<Command> {
     let is_enabled = state.front_node_mode(&node) == FrontNodeMode::Active;
-        // A node that an operator has disabled stays so after its return.
-        let differs = if has_left { is_enabled } else { state.definition().left_nodes.contains(&node) };
+    // A node that an operator has disabled stays so after its return.
+    let differs = if has_left { is_enabled } else { state.definition().left_nodes.contains(&node) };
     differs.then(|| DefinitionCommand::SetLeft { node, has_left }.into())
 }

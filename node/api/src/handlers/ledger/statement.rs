@@ -22,7 +22,7 @@ pub(super) async fn get(context: &Arc<Context>, request: GetStatementRequest) ->
         let ledger = cell.unscoped().scoped(scope).ledger();
         ledger.map(|ledger| read(&own, scope, &ledger, &period)).transpose()
     });
-    work.await?.ok_or_else(|| unbooked_error(context))
+    work.await?.ok_or_else(unbooked_error)
 }
 
 /// The sums before a period, and those in it.

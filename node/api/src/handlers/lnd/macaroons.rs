@@ -6,7 +6,7 @@ use crate::handlers::context::{Context, deadline};
 use crate::handlers::error::ApiError;
 use mux_proto::lnrpc;
 use mux_raft::machine::applications::{ApplicationCommand, NewRootKey, PERMISSION_BYTES_MAX};
-use mux_raft::machine::{Command, State, level};
+use mux_raft::machine::{Command, State};
 use mux_raft::network::InboundConnectionInfo;
 use mux_raft::types::ApplicationId;
 use muxd_replica::audit;
@@ -118,7 +118,7 @@ pub(super) async fn check_macaroon_permissions(
     let caller = Caller { address: passed_on.or(connected), now_ms: context.wiring.clock.wall_ms() };
     let bakery = Bakery::for_macaroon(&context.valid_keys()?, &request.get_ref().macaroon);
     let (application, revoked) = (context.own_application(), Revoked::in_scope(context, &request));
-    calls::check_permissions_as(application.as_ref(), &bakery, request.get_ref(), &caller, &revoked)
+    calls::check_permissions(application.as_ref(), &bakery, request.get_ref(), &caller, &revoked)
         .map(Response::new)
 }
 

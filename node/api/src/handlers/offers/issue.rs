@@ -44,7 +44,7 @@ impl BlindedIssuer for Context {
         payment: &OfferPayment,
     ) -> anyhow::Result<BlindedInvoice> {
         // The payer does not learn the reason.
-        anyhow::ensure!(self.read_cluster(State::takes_new_work), "the cluster is being upgraded");
+        anyhow::ensure!(self.read_cluster(|state| state.takes_new_work()), "the cluster is being upgraded");
         self.require_disk_space(NewWork::IncomingPayment, owner).map_err(anyhow::Error::msg)?;
         let (now_s, log_offset_s) =
             self.invoice_time().map_err(|_| anyhow!("the recipient cannot tell the time"))?;

@@ -6,7 +6,7 @@ use crate::handlers::error::ApiError;
 use mux_proto::mux::v1::{self, resolve_payment_request::Outcome as Requested};
 use mux_raft::machine::applications::{ApplicationCommand, NewRootKey};
 use mux_raft::machine::sending::{BudgetLimits, FailureReason, Outcome, SendingCommand, Success};
-use mux_raft::machine::{Command, State, level};
+use mux_raft::machine::{Command, State};
 use mux_raft::types::{ApplicationId, Msat, Preimage};
 use muxd_replica::macaroon::{PaymentCaller, Permission, Standard};
 use muxd_replica::sending::records::failure;
@@ -45,11 +45,11 @@ pub(super) async fn set_budget(
     let command = Command::Sending(Box::new(SendingCommand::SetBudget { root_key, name, limits }));
     // The request id keeps a delayed duplicate from undoing a later change.
     context.submit(command, crate::handlers::context::fresh_request(), deadline).await?;
-        let command = Command::Application(Box::new(ApplicationCommand::PutRootKey(note)));
-        // The budget is set, so the call must not fail for a note that only `macaroon list` shows.
-        if let Err(error) = context.submit(command, None, deadline).await {
-            tracing::warn!("could not record the name of root key {root_key}: {error}");
-        }
+    let command = Command::Application(Box::new(ApplicationCommand::PutRootKey(note)));
+    // The budget is set, so the call must not fail for a note that only `macaroon list` shows.
+    if let Err(error) = context.submit(command, None, deadline).await {
+        tracing::warn!("could not record the name of root key {root_key}: {error}");
+    }
     context.read_cluster(|state| view::budget(state, root_key)).ok_or_else(|| no_budget(root_key))
 }
 
@@ -110,7 +110,7 @@ pub(super) async fn resolve(
     let is_failure = matches!(outcome, Outcome::Failed(_));
     let payment = history::find(context, &request.hash).await?;
     if let Some(sent_msat) = sent_msat {
-        check_sent_amount(context, sent_msat, payment.amount_msat)?;
+        check_sent_amount(sent_msat, payment.amount_msat)?;
     }
     if payment.is_internal() && payment.end.is_none() {
         let why =
@@ -145,11 +145,7 @@ fn success(preimage: &[u8], fee_msat: u64) -> Result<Outcome, ApiError> {
     Ok(Outcome::Succeeded(Success { preimage, fee_msat, htlcs: Vec::new(), is_foreign: false }))
 }
 
-fn check_sent_amount(
-    context: &Context,
-    Msat(sent_msat): Msat,
-    Msat(amount_msat): Msat,
-) -> Result<(), ApiError> {
+fn check_sent_amount(Msat(sent_msat): Msat, Msat(amount_msat): Msat) -> Result<(), ApiError> {
     if !(1..=amount_msat).contains(&sent_msat) {
         return Err(ApiError::Invalid(format!("the settled amount must be from 1 to {amount_msat} msat")));
     }

@@ -17,9 +17,5 @@ pub(super) fn removals(configured: &[FrontNodeConfig], state: &State) -> Vec<Com
             && configured.iter().any(|own| own.alias == front.alias && has_worked(own))
     };
     let remove = |front: &FrontNode| Command::RemoveFrontNode { node: front.node, force: false };
-    state
-        .front_nodes()
-        .filter(is_mistaken)
-        .map(remove)
-        .collect()
+    state.front_nodes().filter(is_mistaken).map(remove).collect()
 }

@@ -199,8 +199,7 @@ impl AssignmentPlanner {
                 memory.gone_since = None;
                 continue;
             };
-            let may_be_claimed =
-                self.is_just_gone(front.node, reason, now);
+            let may_be_claimed = self.is_just_gone(front.node, reason, now);
             if may_be_claimed || !self.may_move(front.node, reason, now) {
                 continue;
             }

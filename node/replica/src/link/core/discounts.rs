@@ -7,8 +7,8 @@
 use super::intercepted::is_lost_log_over;
 use super::stream::{HtlcStage, OutstandingHtlc};
 use super::{HtlcId, LinkCore, MonotonicMs, ResponseAction};
+use mux_raft::machine::State;
 use mux_raft::machine::model::FailReason;
-use mux_raft::machine::{State, level};
 use mux_raft::types::CircuitKey;
 
 /// Returns whether the HTLC is validated without the hint's fee, so that a changed discount cannot reject it. Either

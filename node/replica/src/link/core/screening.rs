@@ -4,11 +4,11 @@ use super::discounts::is_fee_waived;
 use super::intercepted::LOOK_AGAIN_MS;
 use super::stream::HtlcStage;
 use super::{HtlcId, LinkCore, LinkOutput, MonotonicMs, ResponseAction};
+use mux_raft::machine::State;
 use mux_raft::machine::archive::ArchivedInvoice;
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::Verdict;
 use mux_raft::machine::parts::{CustomRecords, RECORD_BYTES_PER_ENTRY_MAX};
-use mux_raft::machine::{State, level};
 use muxd_lightning::screen::{ScreenContext, Screened};
 use std::sync::Arc;
 

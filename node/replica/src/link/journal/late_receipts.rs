@@ -15,7 +15,7 @@ use mux_raft::machine::receipt::{JournalRecord, Receipt, RecordOrigin};
 use mux_raft::machine::recovery::{
     MAY_LACK_INTERNAL, PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand, RestoreGap,
 };
-use mux_raft::machine::{ArchiveUnreadable, Command, State, level};
+use mux_raft::machine::{ArchiveUnreadable, Command, State};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::LndClient;

@@ -15,7 +15,7 @@ use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJo
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::model::{Event, EventKind, Invoice, InvoiceKind, InvoiceState};
 use mux_raft::machine::receipt::{ClusterRecord, JournalRecord, Receipt};
-use mux_raft::machine::{ArchiveUnreadable, State, level};
+use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{NodePubkey, PaymentHash, SessionId};
 use muxd_front_node::{LndClient, LoggedErrors};
 use parking_lot::RwLock;
@@ -212,7 +212,8 @@ impl Writer<'_> {
             batch.records.extend(source.seal_record(&JournalRecord::Calendar(origin, calendar)));
         }
         let voided = source.consensus.state().read(|state| {
-            (state.has_voided_earlier_invoices() && !self.has_noted_voiding).then(|| JournalRecord::Voided(state.origin()))
+            (state.has_voided_earlier_invoices() && !self.has_noted_voiding)
+                .then(|| JournalRecord::Voided(state.origin()))
         });
         self.has_noted_voiding |= voided.is_some();
         let internal = source.consensus.state().read(|state| {

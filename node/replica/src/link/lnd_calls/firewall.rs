@@ -4,7 +4,7 @@
 
 use mux_proto::mux::proxy::v1::ClusterRules;
 use mux_raft::consensus::Consensus;
-use mux_raft::machine::{State, level};
+use mux_raft::machine::State;
 use muxd_firewall::raft_log::rules_in;
 use muxd_front_node::{LndClient, LoggedErrors};
 use std::time::Duration;

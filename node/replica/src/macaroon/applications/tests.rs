@@ -182,9 +182,8 @@ async fn a_permission_check_accepts_only_macaroons_of_the_callers_scope() {
             check_default_perms_from_full_method: true,
             ..Default::default()
         };
-        let valid = [None, shop.as_ref()].map(|scope| {
-            calls::check_permissions_as(scope, &bakery(), &request, &CALLER, &|_| false).is_ok()
-        });
+        let valid = [None, shop.as_ref()]
+            .map(|scope| calls::check_permissions(scope, &bakery(), &request, &CALLER, &|_| false).is_ok());
         assert_eq!(valid, expected, "{method}");
     }
 }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::archive::RecordKeys;
 use crate::archive::keys::OwnedKeys;
-use redb::{ReadOnlyTable, ReadTransaction};
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable as _};
 use std::ops::Range;
 
 impl StoreReader {

@@ -2,7 +2,7 @@
 
 use super::{ArchiveDatabase, META, StoreError};
 use crate::machine::disk_space::stored_bytes;
-use redb::{ReadOnlyTable, WriteTransaction};
+use redb::{ReadOnlyTable, ReadableTable as _, WriteTransaction};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 

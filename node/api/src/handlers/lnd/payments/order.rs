@@ -7,7 +7,6 @@ use crate::handlers::lnd::decode::{expiry_s, parse};
 use crate::handlers::lnd::error::bytes_32;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
-use mux_raft::machine::{State, level};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_common::input::payment_request::without_prefix;

@@ -1,7 +1,6 @@
 //! Tests of HTLCs that depend on their channel's inbound discount.
 
 use super::*;
-use mux_raft::machine::level;
 
 /// The scid of a policy with a fee, which the HTLCs of [`underpaid`] lack.
 const FEE_SCID: u64 = SCID + 2;
@@ -44,19 +43,19 @@ fn a_discounted_htlc_waits_until_lnd_confirms_that_it_is_new() {
 
 #[test]
 fn a_refused_htlc_is_refused_again_after_the_discount_has_risen() {
-        for (discount, is_reopened) in
-            [(Discount::TooSmall, false), (Discount::TooSmall, true), (Discount::Unknown, false)]
-        {
-            let mut rig = with_hint_fee(discount);
-            rig.deliver(underpaid(1, 0));
-            rig.pass(1_000);
-            (rig.discount, rig.others_pending) = (Discount::Covers, BTreeSet::from([0]));
-            if is_reopened {
-                rig.reopen();
-            }
-            rig.deliver(underpaid(1, 0));
-            rig.deliver(underpaid(1, 1));
-            assert_eq!(rig.sent[1..], [(htlc(0), "fail"), (htlc(1), "settle")], "the replay and the retry");
+    for (discount, is_reopened) in
+        [(Discount::TooSmall, false), (Discount::TooSmall, true), (Discount::Unknown, false)]
+    {
+        let mut rig = with_hint_fee(discount);
+        rig.deliver(underpaid(1, 0));
+        rig.pass(1_000);
+        (rig.discount, rig.others_pending) = (Discount::Covers, BTreeSet::from([0]));
+        if is_reopened {
+            rig.reopen();
+        }
+        rig.deliver(underpaid(1, 0));
+        rig.deliver(underpaid(1, 1));
+        assert_eq!(rig.sent[1..], [(htlc(0), "fail"), (htlc(1), "settle")], "the replay and the retry");
     }
 }
 
