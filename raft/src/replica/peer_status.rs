@@ -6,13 +6,14 @@
 use super::core::{GatewayClient, LocalReplica, ReplicaCore};
 use super::suspension_keeper::{note_history, own_history};
 use crate::consensus::SoftwareVersion;
-use crate::machine::level;
+use crate::machine::level::{self, FLOOR};
 use crate::network::ParticipationLevel;
 use crate::types::{NodePubkey, ReplicaId, StoreId};
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -194,20 +195,27 @@ pub(super) async fn ask(
 /// Queries the peers like [`ask`], for a replica that has not joined in yet.
 ///
 /// # Errors
-/// A peer is too old to share a cluster with this replica. From [`level::FLOOR`] on, such a peer stops by itself.
+/// A peer would keep the cluster below [`FLOOR`], where this replica takes no payments. Above it, an older peer stops by
+/// itself.
 pub(super) async fn ask_for_admission(
     local: &LocalReplica,
     peers: impl Iterator<Item = (&ReplicaId, &String)>,
-) -> std::io::Result<PeerStatuses> {
+) -> io::Result<PeerStatuses> {
     let statuses = ask(local, peers).await;
-    let levels = statuses.iter().map(|(id, status)| (id, program(status).feature_level_max));
-    let is_older = |level: u16| level < local.known_peers.own.1.feature_level_max;
-    for (id, level) in levels.filter(|(_, level)| is_older(*level) && local.feature_level() < level::FLOOR) {
-        level::check_peer(&format!("replica {id}"), level).map_err(|error| {
-            std::io::Error::other(format!(
+    let is_lower = |status: &PeerStatus| level_allowed_by(status) < local.known_peers.feature_level_max();
+    for (id, status) in statuses.iter().filter(|(_, one)| is_lower(one) && local.feature_level() < FLOOR) {
+        if let Err(error) = level::check_peer(&format!("replica {id}"), program(status).feature_level_max) {
+            return Err(io::Error::other(format!(
                 "{error}. Stop all replicas, and then start them with this version"
-            ))
-        })?;
+            )));
+        }
+        if level_allowed_by(status) < FLOOR {
+            return Err(io::Error::other(format!(
+                "replica {id} holds the feature level below {FLOOR}: with the previous version, remove {} on every \
+                 replica, and upgrade once `muxcli status` shows level {FLOOR}",
+                level::HOLD_VARIABLE
+            )));
+        }
     }
     Ok(statuses)
 }

@@ -3,7 +3,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
-mod archive_transfer;
 mod cluster;
 mod failover;
 mod failure_detector;
@@ -14,4 +13,5 @@ mod removal;
 #[path = "../replica/cluster.rs"]
 mod replicas;
 mod rules;
+mod snapshot_transfer;
 mod speed;

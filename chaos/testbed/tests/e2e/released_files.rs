@@ -8,6 +8,7 @@ use crate::restore::kill_all;
 use crate::support::{SOON, TestCluster, wait_until};
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{Executable, Process, ports};
+use muxd_replica::init::{ClusterPlan, write_cluster};
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -24,6 +25,70 @@ async fn the_fixtures_of_every_release_are_restored() {
     for release in ["0.9.0", "0.10.0"].map(|version| fixtures.join(version)) {
         restore(&release).await;
     }
+}
+
+/// These releases had no recovery file, so the operator has only the seed, and writes a new configuration. Version 0.7.0 had no
+/// journal either. Its backup has the file format of all earlier releases, whose states `raft/tests/fixtures` has.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_fixtures_of_the_releases_without_a_recovery_file_are_restored() {
+    for (version, journals) in [("0.7.0", &[][..]), ("0.8.0", &ALIASES)] {
+        let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../node/tests/fixtures").join(version);
+        let (dir, programs) = (tempfile::tempdir().unwrap(), Executable::at(env!("CARGO_BIN_EXE_demo")));
+        let config = write_config(&files, dir.path());
+        let mut restore: Vec<OsString> =
+            ["__muxd", "restore", "--new-cluster", "--config"].map(Into::into).into();
+        restore.extend([config.clone().into(), files.join("mux.backup").into()]);
+        let journal = |alias| format!("--journal={alias}={}", files.join(alias).display()).into();
+        restore.extend(journals.iter().map(journal));
+        let report = programs.run(restore.iter().map(OsString::as_os_str)).await.unwrap();
+        assert!(report.out.contains("with muxd 0.10.0 or later"), "{report:?}");
+        assert_eq!(
+            report.out.contains("Recovered payments: 1 (300000 msat)"),
+            !journals.is_empty(),
+            "{report:?}"
+        );
+
+        let arguments = ["__muxd".into(), "run".into(), "--config".into(), config.into()];
+        let _replica = Process::start("replica", &programs, &arguments, dir.path()).unwrap();
+        let mut expected: Value =
+            serde_json::from_slice(&fs::read(files.join("expected.json")).unwrap()).unwrap();
+        let books = read_books(&programs, dir.path()).await;
+        // The list of payments waits for a reconciliation with the front nodes, but the ledger does not.
+        let payments = expected.as_object_mut().unwrap().remove("payments").unwrap();
+        let sent: Vec<_> =
+            books["ledger"].as_array().unwrap().iter().filter(|row| row["kind"] == "sent").collect();
+        assert_eq!(sent.len(), 1, "{books:#}");
+        assert!(
+            sent[0].to_string().contains(payments[0]["payments"][0]["hash"].as_str().unwrap()),
+            "{books:#}"
+        );
+        assert_includes(&books, &expected, version);
+    }
+}
+
+/// Writes the files of a new replica with the fixture's seed and front nodes, which are down. Returns its `muxd.toml`.
+fn write_config(files: &Path, dir: &Path) -> PathBuf {
+    let mut plan = ClusterPlan { name: "restored".into(), ..ClusterPlan::loopback(dir.to_owned(), 1) };
+    plan.settings.push(("api.auth".into(), r#""none""#.into()));
+    write_cluster(&plan).unwrap();
+    fs::copy(files.join("seed"), dir.join("replica-1/seed")).unwrap();
+    let config = dir.join("replica-1/muxd.toml");
+    let mut text = fs::read_to_string(&config).unwrap();
+    let state = mux_raft::backup::inspect(&files.join("mux.backup")).unwrap().state;
+    for (port, front) in state.front_nodes().enumerate() {
+        text += &format!(
+            r#"
+[[front_nodes]]
+alias = "{}"
+pubkey = "{}"
+macaroon = "../readonly.macaroon"
+endpoints = [{{ address = "127.0.0.1:{port}", tls_cert = "api.pem" }}]
+"#,
+            front.alias, front.node
+        );
+    }
+    fs::write(&config, with_free_ports(&text)).unwrap();
+    config
 }
 
 /// With `MUX_WRITE_FIXTURES`, the files stay in that directory.

@@ -66,7 +66,7 @@ pub(super) async fn run_in_place_of(
 async fn connect(target: &ConnectionArgs, options: &RolloutArgs) -> Result<Client, Failure> {
     let outcome = Client::connect(target).await;
     if let (Err(Failure::Unavailable(_)), Some(unready)) = (&outcome, unready_target(target, options))
-        && let Some((client, status)) = probe(&unready).await
+        && let Some((client, status)) = probe(&unready).await?
         && status.quorum
     {
         return Ok(client);
@@ -78,10 +78,15 @@ fn unready_target(target: &ConnectionArgs, options: &RolloutArgs) -> Option<Conn
     options.unready_rpc.clone().map(|rpc| ConnectionArgs { rpc: vec![rpc], ..target.clone() })
 }
 
-async fn probe(target: &ConnectionArgs) -> Option<(Client, GetStatusResponse)> {
-    let client = Client::connect(target).await.ok()?;
-    let status = client.cluster().get_status(client.request(GetStatusRequest {})).await.ok()?;
-    Some((client, status.into_inner()))
+/// Returns `None` if no replica responds.
+async fn probe(target: &ConnectionArgs) -> Result<Option<(Client, GetStatusResponse)>, Failure> {
+    let client = match Client::connect(target).await {
+        Ok(client) => client,
+        Err(outdated @ Failure::Refused(_)) => return Err(outdated),
+        Err(_) => return Ok(None),
+    };
+    let status = client.cluster().get_status(client.request(GetStatusRequest {})).await;
+    Ok(status.ok().map(|status| (client, status.into_inner())))
 }
 
 /// Returns why a deployment may continue although the cluster is unavailable: it may be what fixes the outage. The chart's
@@ -95,7 +100,7 @@ async fn check_outage(
     let Some(statefulset) = &options.statefulset else { return Ok("the desired members are unchanged") };
     let unready = unready_target(target, options);
     for target in [target].into_iter().chain(&unready) {
-        let Some((_, status)) = probe(target).await else { continue };
+        let Some((_, status)) = probe(target).await? else { continue };
         check_feature_level(status.feature_level).map_err(Failure::refused)?;
         if !status.quorum {
             return Ok("a replica reports that it has no quorum");

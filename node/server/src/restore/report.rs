@@ -5,7 +5,7 @@ use super::{Recovered, RestoreRequest};
 use mux_raft::backup::RestoreSummary;
 use mux_raft::machine::State;
 use mux_raft::machine::credential_key::KeyPhase;
-use mux_raft::machine::level::version_of;
+use mux_raft::machine::level::{FLOOR, version_of};
 use mux_raft::types::PaymentHash;
 use muxd_common::input::shown::line;
 use muxd_common::time::format_ms;
@@ -190,7 +190,7 @@ impl Report<'_> {
     }
 
     fn next_steps(&self) -> String {
-        let (replicas, version) = (self.request.replicas, version_of(self.state.feature_level()));
+        let (replicas, version) = (self.request.replicas, version_of(self.state.feature_level().max(FLOOR)));
         let first = replicas[0].0.display();
         let runs: Vec<_> =
             replicas.iter().map(|(path, _)| format!("     muxd run --config {}\n", path.display())).collect();

@@ -227,7 +227,7 @@ fn a_missing_table_or_a_table_of_the_wrong_type_stops_the_replica() {
         assert!(transaction.delete_table(hashes).unwrap());
         drop(transaction.open_table(TableDefinition::<u64, u64>::new("hashes")).unwrap());
     });
-    assert!(told.contains("hashes is of type"), "{told}");
+    assert!(told.contains("hashes has key type u64"), "{told}");
 }
 
 #[test]

@@ -84,11 +84,11 @@ impl Shop {
         self.wait_for_alarms(&[]).await;
     }
 
-    /// Returns whether the overview has the note about a disabled node of an offer, and the alarm about an unused node.
+    /// Returns whether the overview has the note about a disabled node of an offer, and the reminder about an unused node.
     async fn reminders(&self) -> (bool, bool) {
         let overview = call(&self.world, "mux.v1.ConsoleService/GetOverview").await;
         let has = |list: &str, text: &str| overview[list].to_string().contains(text);
-        (has("notes", "bob is disabled"), has("alarms", "MuxFrontNodeUnused"))
+        (has("notes", "bob is disabled"), has("unchecked", "MuxFrontNodeUnused"))
     }
 
     pub(super) async fn disable_front_node(&self) {

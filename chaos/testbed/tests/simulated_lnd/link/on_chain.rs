@@ -86,7 +86,7 @@ impl ClaimFixture {
 
     async fn until_proved(&self, payment: u8) {
         let state =
-            || self.log.state().read(|state| state.invoice(&hash(payment)).map(|invoice| invoice.state));
+            || self.log.state().find_invoice(&hash(payment)).unwrap().map(|found| found.invoice.state);
         until("the invoice is SETTLED", || state() == Some(InvoiceState::Settled)).await;
         assert!(
             self.lnd.node.ledger().htlcs.iter().all(|htlc| htlc.r#final.is_none()),

@@ -85,7 +85,7 @@ impl LinkFixture {
     }
 
     fn state_of(&self, payment: u8) -> Option<InvoiceState> {
-        self.log.state().read(|state| state.invoice(&hash(payment)).map(|invoice| invoice.state))
+        self.log.state().find_invoice(&hash(payment)).unwrap().map(|found| found.invoice.state)
     }
 }
 

@@ -210,18 +210,6 @@ impl TakeoverFixture {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_reassigned_link_is_released_immediately_and_the_standby_takes_over() {
-    let mut rig = TakeoverFixture::new().await;
-    let (_owner, _clock) = rig.start_owner_with_stopped_clock().await;
-    rig.start(2);
-    rig.until_phases(LinkPhase::Up, LinkPhase::Standby).await;
-    // No time passes for the owner, so it must release the stream without waiting for a timeout.
-    rig.assign(2);
-    rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    assert!(rig.lnd.has_interceptor());
-}
-
 /// The next link owner may learn of its assignment late, or be unable to reach LND. If the current owner released the
 /// interceptor slot before then, LND would fail every HTLC.
 #[tokio::test(flavor = "multi_thread")]

@@ -212,7 +212,11 @@ impl LinkCore {
             let reason = FailReason::Temporary { cause: TemporaryCause::GateClosed };
             return self.answer(htlc, ResponseAction::Fail(reason), state, now);
         }
-        if (!up && !planted(Mutant::ReplayUnbarred)) || !state.takes_new_work() {
+        if !up && !planted(Mutant::ReplayUnbarred) {
+            return;
+        }
+        // Below the serving floor, an HTLC is only looked up in the archive, and no refusal can be recorded.
+        if entry.request.was_failed_back && !state.takes_new_work() {
             return;
         }
         // Failing the HTLC is safe only if no replica can decide to settle it. That holds if it was never proposed

@@ -67,6 +67,8 @@ impl LinkCore {
     }
 
     fn judge(&mut self, number: u64, htlc: HtlcId, result: ScreenResult, state: &State, now: MonotonicMs) {
+        // A replay of an HTLC that the state has is accepted work.
+        let is_below_floor = !state.takes_new_work() && state.htlc(&self.key(htlc)).is_none();
         let Some(stream) = &mut self.stream else { return };
         let Some(entry) = stream.outstanding.get_mut(&htlc) else { return };
         if entry.stage != HtlcStage::Screening(number) {
@@ -75,6 +77,10 @@ impl LinkCore {
         if entry.is_gone && !matches!(result, ScreenResult::Archived(_)) {
             (entry.stage, entry.retry_at) = (HtlcStage::Held, now.saturating_add(LOOK_AGAIN_MS));
             return self.answer(htlc, ResponseAction::FailStale, state, now);
+        }
+        if is_below_floor && !matches!(result, ScreenResult::Archived(_)) {
+            (entry.stage, entry.retry_at) = (HtlcStage::Held, now.saturating_add(LOOK_AGAIN_MS));
+            return;
         }
         let is_discounted = matches!(result, ScreenResult::Discounted(..));
         let (screened, records) = match result {

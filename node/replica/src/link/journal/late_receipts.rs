@@ -165,7 +165,11 @@ impl<'a> LateReader<'a> {
         let mut known = self.source.look_up(read).await?;
         known.proposed.extend(self.held.keys());
         known.height = self.source.consensus.state().read(State::backup_height);
-        let Some(unexplained) = known.explain_node(self.client).await else { return Ok(false) };
+        let may_note = self.source.consensus.state().read(State::takes_new_work);
+        let unexplained = known.explain_node(self.client).await;
+        let Some(unexplained) = unexplained.filter(|all| may_note || all.is_empty()) else {
+            return Ok(false);
+        };
         for htlcs in unexplained.chunks(PENDING_PER_ENTRY_MAX) {
             self.propose(RecoveryCommand::NoteUnexplained { node, htlcs: htlcs.to_vec() }).await?;
         }

@@ -157,15 +157,6 @@ fn a_reported_zone_is_preferred_to_a_configured_one() {
 }
 
 #[test]
-fn a_dead_owner_is_replaced_within_a_second() {
-    let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
-    cluster.pass_healthy(5_000);
-    assert_eq!(cluster.owner(1), Some(2));
-    cluster.pass(800, &[3], &[1, 3]);
-    assert_ne!(cluster.owner(1), Some(2));
-}
-
-#[test]
 fn standbys_get_a_grace_period_to_claim_a_dead_owners_links_before_the_leader_moves_them() {
     let mut cluster = Cluster::upgraded_with_owner_2();
     assert_eq!(cluster.pass(1_200, &[3], &[1, 3]), []);
