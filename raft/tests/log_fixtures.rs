@@ -384,7 +384,11 @@ fn goes_on_alike(old: u16) {
         let (term, index) = (at.term + start.term, at.index + start.index + 1);
         (LogPosition { term, index }, bytes)
     });
-    for raw in std::iter::once(raised).chain(rest) {
+    let before = restored.state.clone();
+    replayed.apply(&raised);
+    restored.apply(&raised);
+    assert_keeps_promises(&before, &restored.state, old);
+    for raw in rest {
         replayed.apply(&raw);
         restored.apply(&raw);
         assert_eq!(replayed.mark(), restored.mark(), "from level {old}");
@@ -418,19 +422,12 @@ async fn a_data_directory_of_an_old_version_starts_and_reaches_the_current_featu
         config.initial_members.clear();
         unpack(&dir.join("replica.bin"), &cluster.configs[&1].data_dir);
         let mark = read_marks(&dir.join("replica.txt")).remove(0);
-        // The first start stays at the old level, and shows what the cluster had promised.
-        cluster.levels.insert(1, level);
         cluster.start_one(1).await;
         let found = cluster.replica(1).state().hash_after(mark.index).map(hex::encode);
         assert_eq!(found, Some(mark.chain_hash), "level {level}");
-        let before = cluster.replica(1).state().read(State::clone);
-        cluster.stop(1).await;
-        cluster.levels.clear();
-        cluster.start_one(1).await;
         cluster.leader().await;
         eventually("the level rises", || cluster.status(1).feature_level == COMMAND_FORMAT).await;
         let committed = cluster.commit(1).await;
-        cluster.replica(1).state().read(|after| assert_keeps_promises(&before, after, level));
         cluster.stop(1).await;
         cluster.start_one(1).await;
         cluster.leader().await;

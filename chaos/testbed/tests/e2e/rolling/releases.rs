@@ -123,7 +123,8 @@ async fn the_previous_release_reads_the_files_that_this_version_creates_under_a_
         wait_until("the previous release has checked the archive", is_checked).await;
     }
     world.settle_new("after the rollback", 100_000, 2).await;
-    world.covering_backup().await;
+    // A backup reads every record of the archive.
+    world.cluster.save_backup("rolled-back").await.unwrap();
     world.check_ledger().await;
 }
 

@@ -87,12 +87,14 @@ fn no_refusal_is_awaited_on_cln() {
 
 #[test]
 fn below_the_floor_a_new_htlc_is_neither_proposed_nor_failed() {
-    let mut rig = CoreFixture::at_level(LocalConsensus::new(ME, TIME), false, level::FLOOR - 1);
-    rig.open();
-    rig.deliver(request(1, 0, AMOUNT));
-    rig.pass(120_000);
-    assert_eq!((rig.htlc_proposals(), rig.sent.len()), (0, 0));
-    rig.apply(Command::raise_feature_level());
-    rig.pass(1_000);
-    assert_eq!(rig.sent, [(htlc(0), "settle")]);
+    for (waited_ms, answer) in [(5_000, "settle"), (120_000, "fail")] {
+        let mut rig = CoreFixture::at_level(LocalConsensus::new(ME, TIME), false, level::FLOOR - 1);
+        rig.open();
+        rig.deliver(request(1, 0, AMOUNT));
+        rig.pass(waited_ms);
+        assert_eq!((rig.htlc_proposals(), rig.sent.len()), (0, 0));
+        rig.apply(Command::raise_feature_level());
+        (0..10).for_each(|_| rig.pass(500));
+        assert_eq!(rig.sent, [(htlc(0), answer)]);
+    }
 }
