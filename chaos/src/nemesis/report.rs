@@ -133,7 +133,7 @@ impl NemesisReport {
         let previous = arguments.previous.as_ref().map(|path| previous::name(path, commit));
         let versions = match &previous {
             Some(name) => format!("this build and {name}"),
-            None => "this build, with and without a limit to the first feature level".into(),
+            None => "this build, with and without a limit to the previous feature level".into(),
         };
         Self {
             run: Provenance::here(),

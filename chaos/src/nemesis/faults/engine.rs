@@ -69,7 +69,7 @@ impl FaultRecord {
 /// Optional resources that some faults need.
 #[derive(Debug, Default)]
 pub(crate) struct FaultResources {
-    /// An older `muxd` binary. Without one, this build runs at the first feature level instead.
+    /// An older `muxd` binary. Without one, this build runs at the previous feature level instead.
     pub(crate) previous: Option<PathBuf>,
     /// The disk throttle, if the host supports it.
     pub(crate) slow: Option<SlowDisk>,

@@ -225,6 +225,11 @@ impl Core {
                         ..Default::default()
                     });
                 }
+                // LND lists every channel with a status flag as waiting, although this one has no closing transaction.
+                ChannelStatus::Open | ChannelStatus::Closing(_) if channel.borked => {
+                    let waiting = WaitingCloseChannel { channel: shown, limbo_balance, ..Default::default() };
+                    response.waiting_close_channels.push(waiting);
+                }
                 ChannelStatus::Open | ChannelStatus::Closing(_) | ChannelStatus::Resolved(..) => {}
             }
         }

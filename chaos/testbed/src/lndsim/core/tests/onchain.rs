@@ -174,6 +174,14 @@ fn an_incomplete_off_chain_settle_does_not_make_lnd_0_21_force_close_before_expi
 }
 
 #[test]
+fn a_borked_channel_is_listed_only_as_waiting_for_its_close() {
+    let mut fixture = Fixture::new();
+    fixture.command(Command::PeerBorks(ctl::ChannelRef { chan_id: CHAN }));
+    assert!(fixture.core.list_channels(&Default::default()).channels.iter().all(|one| one.chan_id != CHAN));
+    assert_eq!(fixture.core.pending_channels().waiting_close_channels.len(), 1);
+}
+
+#[test]
 fn a_timely_force_close_replays_an_incompletely_settled_htlc_for_an_on_chain_claim() {
     let (mut fixture, stream, key) = signed_on_lnd_0_21();
     fixture.mine_to(EXPIRY - 22);
