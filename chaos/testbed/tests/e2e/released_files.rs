@@ -71,7 +71,8 @@ fn write_config(files: &Path, dir: &Path) -> PathBuf {
     let mut plan = ClusterPlan { name: "restored".into(), ..ClusterPlan::loopback(dir.to_owned(), 1) };
     plan.settings.push(("api.auth".into(), r#""none""#.into()));
     write_cluster(&plan).unwrap();
-    fs::copy(files.join("seed"), dir.join("replica-1/seed")).unwrap();
+    // A copy would get the fixture's mode, which Git does not preserve.
+    fs::write(dir.join("replica-1/seed"), fs::read(files.join("seed")).unwrap()).unwrap();
     let config = dir.join("replica-1/muxd.toml");
     let mut text = fs::read_to_string(&config).unwrap();
     let state = mux_raft::backup::inspect(&files.join("mux.backup")).unwrap().state;
