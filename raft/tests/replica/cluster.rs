@@ -290,6 +290,12 @@ impl Cluster {
         threads
     }
 
+    /// Starts a replica that holds the feature level at `hold`. The cluster must not be simulated.
+    pub(crate) async fn start_holding(&mut self, id: ReplicaId, hold: u16) {
+        let start = Replica::start_awaiting_proxies(self.configs[&id].clone(), self.wiring(id), Some(hold));
+        self.running.insert(id, start.await.unwrap());
+    }
+
     /// Waits until the failure detectors of all running replicas are connected to each other.
     pub(crate) async fn connected(&self) {
         let all: BTreeSet<ReplicaId> = self.running.keys().copied().collect();

@@ -2,7 +2,7 @@ use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::engine::FaultInjector;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::machine::command::COMMAND_FORMAT;
-use mux_raft::machine::level::FLOOR;
+use mux_raft::machine::level::{FLOOR, HOLD_VARIABLE};
 use mux_raft::machine::sending::{AttemptTag, SendingCommand};
 use mux_raft::machine::{Command, State};
 use mux_raft::members::MemberChange;
@@ -241,4 +241,18 @@ async fn a_release_before_the_previous_one_is_upgraded_only_by_stopping_all_repl
     assert!(refusal.contains("replica 3 has not reported its version"), "{refusal}");
     cluster.replica(leader).change_members(MemberChange::Remove { id: 3, force: false }).await.unwrap();
     eventually("the level rises", || (1..=2).all(|id| level(&cluster, id) == COMMAND_FORMAT)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_does_not_start_next_to_a_peer_that_holds_the_level_below_the_floor() {
+    let mut cluster = Cluster::prepare(2);
+    // The peer is of the previous release, so only its hold is in the way.
+    cluster.levels.insert(2, FLOOR);
+    cluster.start_holding(2, FLOOR - 1).await;
+    cluster.start_one(1).await;
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(1).stopped()).await.unwrap();
+    assert!(
+        reason.contains("replica 2 holds the feature level below") && reason.contains(HOLD_VARIABLE),
+        "{reason}"
+    );
 }

@@ -89,12 +89,11 @@ async fn respond(State((replica, script)): State<(u8, Arc<Mutex<Script>>)>, requ
     Grpc::new(ProstCodec::<Encoded, ()>::default()).server_streaming(service, request).await.into_response()
 }
 
-/// Runs `muxcli` against two replicas that share a script. Returns its output and its calls.
-async fn scripted<const N: usize>(
-    arguments: &[&str],
+/// Starts two replicas that share a script and have the certificate of `files`. Returns their addresses and the script.
+async fn start_scripted<const N: usize>(
+    files: &Server,
     replies: [(&'static str, Vec<Reply>); N],
-) -> (Output, Vec<(u8, String)>) {
-    let files = &Server::start().await;
+) -> (Vec<String>, Arc<Mutex<Script>>) {
     let dir = &files.files.replicas[0].dir;
     let read = |name| std::fs::read(dir.join(name)).unwrap();
     let tls = ServerTlsConfig::new().identity(Identity::from_pem(read("api.pem"), read("api.key")));
@@ -107,6 +106,16 @@ async fn scripted<const N: usize>(
         let mut server = tonic::transport::Server::builder().tls_config(tls.clone()).unwrap();
         tokio::spawn(server.add_routes(routes.into()).serve_with_incoming(TcpListenerStream::new(listener)));
     }
+    (addresses, script)
+}
+
+/// Runs `muxcli` against two replicas that share a script. Returns its output and its calls.
+async fn scripted<const N: usize>(
+    arguments: &[&str],
+    replies: [(&'static str, Vec<Reply>); N],
+) -> (Output, Vec<(u8, String)>) {
+    let files = &Server::start().await;
+    let (addresses, script) = start_scripted(files, replies).await;
     let mut command =
         connecting(&addresses.join(","), &files.files.api_cert, &files.files.admin_macaroon, arguments);
     // One test waits for the whole timeout, which is too close to the limit of `run`.
@@ -324,4 +333,23 @@ async fn a_replica_that_is_older_than_the_previous_release_gets_no_request() {
         assert_eq!(error.contains("is older than version"), !is_accepted, "{error}");
         assert_eq!(output.status.code(), Some(1), "{error}");
     }
+}
+
+#[tokio::test]
+async fn the_charts_hook_does_not_take_an_outdated_unready_replica_for_an_outage() {
+    let server = Server::start().await;
+    let status = GetStatusResponse { version: "0.9.0".into(), ..Default::default() };
+    let replies = [("GetState", vec![reply(&())]), ("GetStatus", vec![reply(&status)])];
+    let (unready, _) = start_scripted(&server, replies).await;
+    // The port is bound but does not listen, like a Service without a ready pod.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (rpc, files) = (closed.local_addr().unwrap().to_string(), &server.files);
+    // With --allow-without-spare, an outage lets the deployment continue.
+    let hook = ["member", "want", "mux-0", "--statefulset", "mux", "--allow-without-spare", "--timeout", "5"];
+    let mut command = connecting(&rpc, &files.api_cert, &files.admin_macaroon, &hook);
+    command.args(["--unready-rpc", &unready[0], "--former"]).arg(&files.replicas[0].config);
+    let output = run(command).await;
+    assert_stderr(&output, &format!("the replica at {} is older than version", unready[0]));
+    assert_eq!(output.status.code(), Some(1));
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use mux_raft::machine::command::{FinalOutcome, HtlcFinal};
+use mux_raft::machine::level::FLOOR;
 
 #[test]
 fn an_intercepted_htlc_is_settled_only_after_its_raft_entry_is_applied() {
@@ -38,6 +39,23 @@ fn a_replayed_htlc_of_a_finished_invoice_is_settled_without_validation() {
     rig.deliver(request(1, 0, AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(0), "settle")]);
     assert_eq!(rig.htlc_proposals(), proposed, "the recorded verdict comes before consensus");
+}
+
+#[test]
+fn below_the_floor_a_replayed_htlc_of_a_finished_invoice_is_settled() {
+    let mut rig = CoreFixture::at_level(LocalConsensus::new(ME, TIME), false, FLOOR - 1);
+    rig.open();
+    // An earlier release took the payment, because this one proposes no HTLC below the floor.
+    let offers = CoreFixture::delivered(AMOUNT).proposed.iter().flat_map(Command::htlcs).cloned().collect();
+    rig.apply(Command::OfferHtlcs { node: NODE, session: rig.core.session().unwrap(), offers });
+    let finals = vec![HtlcFinal { chan_id: CHANNEL, htlc_id: 0, outcome: FinalOutcome::Settled }];
+    rig.apply(Command::HtlcFinals { node: NODE, finals });
+    assert_eq!(rig.invoice_state(1), Some(InvoiceState::Settled));
+    assert!(rig.log.state().read(|state| state.htlc(&key(0)).is_none()), "it is in the archive");
+    rig.reopen();
+    rig.deliver(request(1, 0, AMOUNT));
+    rig.pass(1_000);
+    assert_eq!((rig.htlc_proposals(), rig.sent), (0, vec![(htlc(0), "settle")]));
 }
 
 #[test]
