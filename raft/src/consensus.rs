@@ -69,6 +69,12 @@ pub trait Consensus: Send + Sync + 'static {
     /// [`ProposeError::Unavailable`] without a leader.
     async fn members(&self) -> Result<Vec<MemberView>, ProposeError>;
 
+    /// Lists the members like [`Consensus::members`]. If they allow a drain of this replica, the leader counts it as leaving for
+    /// some seconds, in which it must call [`Consensus::leave`]. So two drains at the same time cannot both rely on the other replica.
+    async fn reserve_drain(&self) -> Result<Vec<MemberView>, ProposeError> {
+        self.members().await
+    }
+
     /// Adds, promotes or removes a replica through the leader; see [`crate::members`]. The call is safe to repeat.
     ///
     /// # Errors

@@ -38,7 +38,7 @@ pub(crate) use guard::{CallerAuth, PeerAuthorizer};
 pub(crate) use identity::StoreIdRegistry;
 pub use mux_raft_io::{
     ChannelError, ConnectionLimiter, InFlightCallGuard, InFlightCalls, InboundConnection,
-    InboundConnectionInfo, PeerChannel, ServerTls, tls_incoming, tls_incoming_until,
+    InboundConnectionInfo, PeerChannel, ServerTls, listen, tls_incoming, tls_incoming_until,
 };
 pub use net::{CallerId, PeerNetwork, TrafficClass};
 pub(crate) use participation::{ParticipationGate, ParticipationLevel};

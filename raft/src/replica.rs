@@ -387,7 +387,11 @@ impl Consensus for Replica {
     }
 
     async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
-        self.core.membership.members().await
+        self.core.membership.members(false).await
+    }
+
+    async fn reserve_drain(&self) -> Result<Vec<MemberView>, ProposeError> {
+        self.core.membership.members(true).await
     }
 
     async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {

@@ -18,3 +18,23 @@ pub use files::copy_dir;
 pub use invoices::{NEVER_MS, add_invoice, hash, part};
 pub use network::MemoryNetwork;
 pub use time::{TokioClock, WAIT_TIMEOUT, eventually, simulate};
+
+/// Restores an unsealed backup without any journal.
+pub fn restore_alone(
+    backup: &std::path::Path,
+    plan: &crate::backup::RestorePlan,
+    storage: (&dyn crate::store::OpenEngine, &dyn crate::archive::OpenArchive),
+    voids_open: bool,
+) -> crate::backup::RestoreSummary {
+    let backup = backup.to_owned();
+    let backup = crate::backup::VerifiedBackup::new(&backup, None).expect("the backup should be valid");
+    let restored = crate::backup::restore_members((plan, &[]), &backup, storage, &mut |state, archive, _| {
+        state.begin_anew();
+        Ok(if voids_open {
+            crate::backup::void_open(state, &**archive).expect("the archive should work")
+        } else {
+            0
+        })
+    });
+    restored.expect("the restore should succeed")
+}

@@ -97,7 +97,7 @@ describe("webhooks, Lightning addresses, backups and the menu", () => {
 
   test("a downloaded backup passes muxcli's check, is audited, and does not count as stored", async () => {
     const page = await demo.page("backup", { viewport: PHONE });
-    await sees(page, "The file is not encrypted.");
+    await sees(page, "only the seed opens the file");
     const [download] = await Promise.all([page.waitForEvent("download"), click(page, "Download")]);
     assert.match(download.suggestedFilename(), /^mux-\d{4}-\d\d-\d\d-\d{4}\.backup$/);
     const { bytes } = JSON.parse((await run(["--json", "backup", "inspect", await download.path()])).stdout);

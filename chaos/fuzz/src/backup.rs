@@ -1,11 +1,13 @@
 //! The backup file, including the snapshot and the archive records in it.
 
-use mux_raft::backup::{BackupFrames, BackupLabel, inspect};
+use mux_raft::backup::{BackupFrames, BackupLabel, inspect, verify};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::Command;
 use mux_raft::testing::add_invoice;
+use mux_raft::types::BackupKey;
 
+static KEY: BackupKey = BackupKey([5; 32]);
 const MAGIC_BYTES: usize = 8;
 /// The size of a frame's kind and length.
 const HEAD_BYTES: usize = 5;
@@ -21,20 +23,23 @@ pub fn run(data: &[u8]) {
     is_valid(&repaired);
 }
 
-/// A backup with one invoice.
+/// A backup with one invoice, unsealed and sealed.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let cluster = LocalConsensus::new(1, 1_000);
     cluster.commit(Command::raise_feature_level(), None);
     cluster.commit(add_invoice(7, 5, 60_000), None);
     let frames = BackupFrames::of(cluster.state(), [9; 32], BackupLabel::default(), 1, 1_000);
-    vec![frames.flat_map(|frame| frame.expect("reading an in-memory archive should not fail")).collect()]
+    let bytes = |frames: BackupFrames| {
+        frames.flat_map(|frame| frame.expect("reading an in-memory archive should not fail")).collect()
+    };
+    [frames.clone(), frames.sealed(&KEY)].map(bytes).into()
 }
 
 fn is_valid(backup: &[u8]) -> bool {
     let file = tempfile::NamedTempFile::new().expect("creating a temporary file should not fail");
     std::fs::write(&file, backup).expect("writing the temporary file should not fail");
-    inspect(file.path()).is_ok()
+    verify(file.path(), backup).is_ok() & inspect(file.path(), Some(&KEY)).is_ok()
 }
 
 /// Stops at the first incomplete frame.

@@ -19,7 +19,7 @@ use mux_proto::{
 };
 use mux_raft::{
     archive::MemoryArchive,
-    backup::{RestorePlan, restore_to_storage},
+    backup::RestorePlan,
     blocking::{BlockingRunner, BlockingWork},
     clock::Clock as _,
     consensus::Consensus,
@@ -127,19 +127,12 @@ impl SingleReplicaFixture {
         if let Some(backup) = backup {
             config.cluster.name = "restored".into();
             let plan = RestorePlan {
-                backup: backup.into(),
                 data_dir: dir.path().into(),
                 cluster_id: replica_config(&config, &keys).cluster_id,
                 replica: REPLICA,
                 address: config.cluster.initial_members[&REPLICA].clone(),
-                void_open: false,
             };
-            let restored =
-                restore_to_storage(&plan, (&*wiring.engine, &*wiring.archive), &mut |state, _, _| {
-                    state.begin_anew();
-                    Ok(0)
-                });
-            restored.unwrap();
+            mux_raft::testing::restore_alone(backup, &plan, (&*wiring.engine, &*wiring.archive), false);
         }
         let replica =
             Replica::start_awaiting_proxies(replica_config(&config, &keys), wiring, None).await.unwrap();

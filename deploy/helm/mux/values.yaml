@@ -279,7 +279,7 @@ restore:
   enabled: false
   # Whether to add a suspended CronJob, whose Jobs report what a restore would recover. They change nothing.
   dryRun: false
-  # Id of the restic snapshot to restore, or "latest".
+  # Id of the restic snapshot to restore, "latest", or "none" to restore from the proxies alone, as a release without backups does.
   snapshot: latest
   # Name of a surviving replica's PersistentVolumeClaim, to restore from instead of the restic repository. First run `muxcli
   # backup save --without-quorum /var/lib/mux/last.backup` on that replica.

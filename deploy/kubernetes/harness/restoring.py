@@ -6,7 +6,7 @@ from harness.commands import run, until
 from harness.release import Release
 
 
-def restore_from_recovery_file(old: Release, *source: str) -> Release:
+def restore_from_recovery_file(old: Release, *source: str, has_gaps: bool = False) -> Release:
     """Restores a release that was lost with its Secret as `mux-b`, which runs no replica yet."""
     namespace = old.namespace
     flags = [f"--recovery-file={namespace.files}/recovery.toml", f"--namespace={namespace.name}"]
@@ -15,8 +15,8 @@ def restore_from_recovery_file(old: Release, *source: str) -> Release:
     new = Release(namespace, "mux-b")
     new.values, new.service = old.values, old.service
     new.overrides = ["cluster.name=mux-b", f"service.name={old.service}"]
-    new.helm("install", *new.chart_arguments("restore.enabled=true", *source), "--wait", "--wait-for-jobs")
-    assert namespace.wait_job("mux-b-restore")
+    new.helm("install", *new.chart_arguments("restore.enabled=true", *source))
+    assert namespace.wait_job("mux-b-restore") != has_gaps
     return new
 
 
@@ -33,7 +33,7 @@ def restore(old: Release, invoices: set[str], *overrides: str, source: Sequence[
     new.values = old.values
     new.overrides = ["cluster.name=mux-b", *overrides]
     new.helm("install", *new.chart_arguments("restore.enabled=true", *source))
-    assert namespace.wait_job("mux-b-restore")
+    assert not namespace.wait_job("mux-b-restore"), "a restore with gaps must fail its Job"
     output = new.kubectl("logs", "job/mux-b-restore", "--container=restore")
     assert " GAP " in output, output
     new.upgrade("replicas=1")

@@ -104,6 +104,23 @@ def test_volumes_that_are_put_back_suspend_the_cluster_until_a_restore(region):
     assert_refused(restored, [paid], ["alice"])
 
 
+def test_a_release_without_backups_is_restored_from_its_proxies(region):
+    region.init_cluster()
+    release = Release(region)
+    install_with_sidecars(release)
+    expose_sidecars(release)
+    release.pay_invoice()
+    unpaid, invoices = release.muxcli("invoice", "add", "2500sat"), release.invoice_hashes()
+    release.helm("uninstall", release.name)
+    until("the old replicas have stopped", lambda: not release.pods())
+    wipe(release, 0, 1, 2)
+    region.kubectl("delete", "secret", "mux-cluster")
+    restored = restore_from_recovery_file(release)
+    restored.upgrade("replicas=1")
+    assert restored.invoice_hashes() == invoices
+    region.pay(unpaid["payment_request"], ["alice"])
+
+
 def test_restore_from_a_backup(new_release):
     release = new_release
     release.install()
@@ -161,7 +178,7 @@ def test_lost_region_is_restored_from_s3_and_its_returning_node_completes_the_bo
     with region.stopped_lnd("alice"):
         region.recreate()
         kubectl.apply(*kept)
-        restored = restore_from_recovery_file(release, replay)
+        restored = restore_from_recovery_file(release, replay, has_gaps=True)
         output = kubectl("logs", "job/mux-b-restore", "--container=restore")
         assert "GAP alice," in output and "GAP bob," not in output and "not fenced at alice (" in output, output
         assert "), bob (" not in output, output

@@ -4,8 +4,7 @@ use crate::formats::Formats;
 use mux_raft::backup::BackupSource;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The first bytes of an encrypted file.
 const MAGIC: &[u8] = b"age-encryption.org/";
@@ -39,9 +38,4 @@ impl BackupSource for BackupFile<'_> {
         }
         Ok(Box::new(File::open(self.path)?))
     }
-}
-
-/// Returns a path that opens this process's pipe again.
-pub(crate) fn path_of(file: &impl AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }

@@ -2,6 +2,7 @@
 // frame proves that. The format is defined in raft/src/backup/format.rs.
 
 const MAGIC = "MUXBKUP\x01";
+const SEALED_MAGIC = "MUXBKUP\x02";
 const END = 4;
 const FRAME_HEAD_BYTES = 5;
 const CHECKSUM_BYTES = 4;
@@ -32,7 +33,7 @@ export class BackupCheck {
     bytes.set(this.#unchecked);
     bytes.set(chunk, this.#unchecked.length);
     if (!this.#hasMagic && bytes.length >= MAGIC.length) {
-      if (String.fromCharCode(...bytes.subarray(0, MAGIC.length)) !== MAGIC) {
+      if (![MAGIC, SEALED_MAGIC].includes(String.fromCharCode(...bytes.subarray(0, MAGIC.length)))) {
         throw new Error("This page does not know the format of the data. Reload it, or use muxcli.");
       }
       [this.#hasMagic, bytes] = [true, bytes.subarray(MAGIC.length)];

@@ -148,7 +148,7 @@ impl Journal {
     }
 
     pub(crate) fn backup_time_ms(&self) -> u64 {
-        self.queue.lock().backup_time_ms
+        self.queue.lock().cover.backup_ms
     }
 
     pub(super) fn set_slot_held(&self, is_held: bool) {

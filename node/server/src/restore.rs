@@ -1,4 +1,4 @@
-//! `muxd restore`: creates the data directories of a new cluster from a backup and the proxies' journals.
+//! `muxd restore`: creates the data directories of a new cluster from the proxies' journals, and a backup or their base.
 //!
 //! * `recovery` has the steps. `logs` reads the copies of the Raft log, `takeover` fences the proxies, and `journals` and
 //!   `generations` read the receipts. `time` checks the clock, and `credential_key` the rotations of that key.
@@ -20,9 +20,7 @@ pub use recovery::{PaymentSink, Recovered, RecoveryOptions};
 use crate::server::{NodeConfig, TestOverrides};
 use anyhow::bail;
 use mux_raft::archive::DiskArchives;
-use mux_raft::backup::{
-    BackupHeader, RestoreError, RestorePlan, RestoredMember, VerifiedBackup, restore_members,
-};
+use mux_raft::backup::{RestoreError, RestorePlan, RestoredMember, VerifiedBackup, restore_members};
 use mux_raft::clock::OffsetClock;
 use mux_raft::store::SledEngine;
 use muxd_front_node::{ClientIdentity, TlsNet};
@@ -30,8 +28,9 @@ use muxd_replica::NodeWiring;
 use muxd_replica::config::{Config, Security};
 use muxd_replica::credentials::Keyring;
 use muxd_replica::joined::JoinedNet;
+use muxd_replica::link::LinksConfig;
 use payment_list::PaymentList;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Everything that `muxd restore` was given.
@@ -42,7 +41,6 @@ pub struct RestoreRequest<'a> {
     pub keyring: Arc<Keyring>,
     /// Where the seed is from, for messages.
     pub seed_source: &'a str,
-    pub backup: &'a VerifiedBackup<'a>,
     pub check_files: Option<FileCheck<'a>>,
     pub copies: &'a [Box<dyn JournalCopy>],
     pub options: RecoveryOptions,
@@ -57,19 +55,44 @@ pub struct RestoreReport {
 
 impl RestoreRequest<'_> {
     /// In a dry run, the caller supplies a temporary data directory, and removes it.
-    pub fn run(&self) -> anyhow::Result<RestoreReport> {
+    pub fn run(&self, backup: &VerifiedBackup<'_>) -> anyhow::Result<RestoreReport> {
         let members = self.members()?;
         self.keyring.reload()?;
-        self.check_label(&self.backup.summary.header)?;
+        self.check_label(backup)?;
         let (mut options, mut divergence) = (self.options, None);
         loop {
-            match self.attempt(&members, options, divergence.as_deref()) {
+            match self.attempt((&members, backup), options, divergence.as_deref()) {
                 // The archive has the entries of the failed replay, so the restore starts again.
                 Err(error @ RestoreError::Diverged { verified, .. }) if verified < options.replay.index => {
                     (options.replay.index, divergence) = (verified, Some(error.to_string()));
                 }
                 ended => return ended.map_err(anyhow::Error::msg),
             }
+        }
+    }
+
+    /// Saves the newest base that a proxy has in `dir`, and returns its file, which is a backup.
+    pub fn save_base(&self, dir: &Path) -> Result<PathBuf, RestoreError> {
+        let links = self.links();
+        block_on(async || Box::pin(self.sources(&links).save_base(dir, self.options.replay.date_ms)).await)
+    }
+
+    fn links(&self) -> LinksConfig {
+        NodeConfig::of(self.config(), self.keyring.seed_keys()).links
+    }
+
+    fn sources<'b>(&'b self, links: &'b LinksConfig) -> JournalSources<'b> {
+        // A proxy with `lnd.client_ca` requires a replica's certificate.
+        let raft = &self.config().raft;
+        let net = TlsNet::with_identity(ClientIdentity::new(&raft.tls_cert, &raft.tls_key));
+        JournalSources {
+            links,
+            security: self.security,
+            net: Arc::new(JoinedNet { net, macaroons: None }),
+            keys: self.keyring.seed_keys(),
+            keyring: Some(Arc::clone(&self.keyring)),
+            copies: self.copies,
+            check_files: self.check_files,
         }
     }
 
@@ -107,9 +130,10 @@ impl RestoreRequest<'_> {
         self.replicas.iter().map(member).collect()
     }
 
-    fn check_label(&self, header: &BackupHeader) -> anyhow::Result<()> {
+    fn check_label(&self, backup: &VerifiedBackup<'_>) -> anyhow::Result<()> {
+        let header = &backup.summary.header;
         let (backup, found, own) =
-            (self.backup.path().display(), &header.label, self.keyring.seed_keys().node_pubkey().to_string());
+            (backup.path().display(), &header.label, self.keyring.seed_keys().node_pubkey().to_string());
         if header.at.index == 0 {
             bail!(
                 "{backup} is empty: replica {} had no data when it was saved. Use a backup from another replica",
@@ -133,7 +157,7 @@ impl RestoreRequest<'_> {
 
     fn attempt(
         &self,
-        members: &[RestoredMember],
+        (members, backup): (&[RestoredMember], &VerifiedBackup<'_>),
         options: RecoveryOptions,
         divergence: Option<&str>,
     ) -> Result<RestoreReport, RestoreError> {
@@ -141,48 +165,21 @@ impl RestoreRequest<'_> {
             (&self.config().cluster, &**self.keyring.seed_keys(), members[0].clone());
         let cluster_id =
             if options.is_dry_run { rand::random() } else { keys.cluster_id(&cluster.name, cluster.network) };
-        let plan = RestorePlan {
-            backup: self.backup.path().to_owned(),
-            data_dir,
-            cluster_id,
-            replica,
-            address,
-            void_open: options.void_open,
-        };
-        let (links, raft) = (NodeConfig::of(self.config(), keys).links, &self.config().raft);
-        // A proxy with `lnd.client_ca` requires a replica's certificate.
-        let net = TlsNet::with_identity(ClientIdentity::new(&raft.tls_cert, &raft.tls_key));
+        let (plan, links) = (RestorePlan { data_dir, cluster_id, replica, address }, self.links());
         let clock = OffsetClock::new(NodeWiring::default().clock, self.overrides.wall_offset_ms);
-        let sources = JournalSources {
-            links: &links,
-            security: self.security,
-            net: Arc::new(JoinedNet { net, macaroons: None }),
-            keys,
-            keyring: Some(Arc::clone(&self.keyring)),
-            copies: self.copies,
-            check_files: self.check_files,
-        };
+        let sources = self.sources(&links);
         let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));
         let mut found = None;
         let storage = (&SledEngine::opener() as _, &DiskArchives as _);
         let summary =
-            restore_members((&plan, &members[1..]), self.backup, storage, &mut |state, archive, dir| {
+            restore_members((&plan, &members[1..]), backup, storage, &mut |state, archive, dir| {
                 let mut list = PaymentList::create(dir).map_err(failed)?;
-                // On its own thread, because the caller may be inside a runtime. The worker answers the proxies' pings.
-                let recover = || {
-                    let runtime =
-                        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+                let recovered = block_on(async || {
                     let (rng, add) =
                         (&mut rand::make_rng(), &mut |one: &_, calendar: &_| list.add(one, calendar));
-                    runtime.map_err(failed)?.block_on(Box::pin(sources.recover(
-                        (state, &**archive, Some(dir)),
-                        options,
-                        (&clock, rng),
-                        add,
-                    )))
-                };
-                let recovered = std::thread::scope(|scope| scope.spawn(recover).join())
-                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+                    Box::pin(sources.recover((state, &**archive, Some(dir)), options, (&clock, rng), add))
+                        .await
+                })?;
                 let kept_in = (!options.is_dry_run).then_some(plan.data_dir.as_path());
                 let (voided, payments) =
                     (recovered.payments.voided, list.finish(&recovered.payments, kept_in).map_err(failed)?);
@@ -200,4 +197,14 @@ impl RestoreRequest<'_> {
         };
         Ok(RestoreReport { text: report.text(&payments), has_gaps: !state.restore_gaps().is_empty() })
     }
+}
+
+/// Runs `work` on its own thread, because the caller may be inside a runtime. A worker answers the proxies' pings meanwhile.
+fn block_on<T: Send>(work: impl AsyncFnOnce() -> Result<T, RestoreError> + Send) -> Result<T, RestoreError> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        runtime.map_err(|error| RestoreError::Storage(error.to_string()))?.block_on(work())
+    };
+    std::thread::scope(|scope| scope.spawn(run).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -258,9 +258,18 @@ pub struct JournalStatus {
     /// Why the directory will not survive a reboot or the pod's deletion. Empty if it will.
     #[prost(string, tag = "8")]
     pub volatile_reason: ::prost::alloc::string::String,
-    /// Whether a limit will soon remove records that no verified backup covers, or has done so.
+    /// Whether the limit on size will soon remove records from after `covered_ms`, or some of those are missing.
     #[prost(bool, tag = "9")]
     pub needs_backup: bool,
+    /// The log time until which a restore needs no records: `backup_time_ms`, or without any backup the time before the newest base.
+    #[prost(uint64, tag = "10")]
+    pub covered_ms: u64,
+    /// Only in the copy of the Raft log: whether it lacks a base from which it will be whole for long.
+    #[prost(bool, tag = "11")]
+    pub needs_base: bool,
+    /// The present limit on `size_bytes`. For the copy of the Raft log, it shrinks when the volume is nearly full.
+    #[prost(uint64, tag = "12")]
+    pub limit_bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadJournalRequest {
@@ -392,7 +401,7 @@ pub mod fence_status {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendLogRequest {
-    /// Consecutive committed entries. Unset to read the status, or only to close gaps.
+    /// Consecutive committed entries, or a piece of a base, which has no cursor. Unset to read the status, or only to close gaps.
     #[prost(message, optional, tag = "1")]
     pub entries: ::core::option::Option<SealedRecord>,
     /// The writer's position after the entries, as in `UpdateJournalRequest`.
@@ -406,6 +415,9 @@ pub struct AppendLogRequest {
     pub skipped_until_ms: u64,
     #[prost(message, optional, tag = "5")]
     pub close_gaps: ::core::option::Option<CloseGaps>,
+    /// The log time of a base whose pieces are all stored, or 0 if the copy's base is of another cluster.
+    #[prost(uint64, optional, tag = "6")]
+    pub base_time_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLogRequest {
@@ -1375,7 +1387,8 @@ pub mod journal_service_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
-        /// Streams the records that the journal has at the time of the call, in the order in which they were written.
+        /// Streams the records that the journal has at the time of the call, in the order in which they were written. While the node
+        /// cannot check a macaroon, the caller must instead name the seed that wrote the journal in the header `mux-generation`.
         pub async fn read_journal(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadJournalRequest>,
@@ -1428,7 +1441,8 @@ pub mod journal_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams the records that the journal has at the time of the call, in the order in which they were written.
+        /// Streams the records that the journal has at the time of the call, in the order in which they were written. While the node
+        /// cannot check a macaroon, the caller must instead name the seed that wrote the journal in the header `mux-generation`.
         async fn read_journal(
             &self,
             request: tonic::Request<super::ReadJournalRequest>,

@@ -340,6 +340,9 @@ pub mod change_members_response {
 pub struct ListMembersRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
+    /// Whether the sender counts as leaving afterwards, if the listed members keep their quorum without it.
+    #[prost(bool, tag = "2")]
+    pub reserves_drain: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListMembersResponse {
@@ -1365,7 +1368,7 @@ pub mod leader_gateway_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
-        /// Notifies the leader that the sender is shutting down gracefully. The sender repeats this call until it exits.
+        /// Notifies a member that the sender is shutting down gracefully. The sender repeats this call until it exits.
         pub async fn leaving(
             &mut self,
             request: impl tonic::IntoRequest<super::LeavingRequest>,
@@ -1561,7 +1564,7 @@ pub mod leader_gateway_server {
             tonic::Response<super::ListMembersResponse>,
             tonic::Status,
         >;
-        /// Notifies the leader that the sender is shutting down gracefully. The sender repeats this call until it exits.
+        /// Notifies a member that the sender is shutting down gracefully. The sender repeats this call until it exits.
         async fn leaving(
             &self,
             request: tonic::Request<super::LeavingRequest>,

@@ -11522,6 +11522,9 @@ pub struct ConfirmRecoveryFileRequest {
     /// by the same for its API certificate. The name of a CA that muxd did not create counts as empty.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub issuers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The number of the file's credential key, which is 0 before the first rotation. It is checked if it is set.
+    #[prost(uint32, optional, tag = "2")]
+    pub credential_key: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRecoveryFileResponse {

@@ -134,7 +134,8 @@ impl ConnectionLimiter {
         metrics::gauge!("mux_connections", "listener" => self.listener).set(self.count() as f64);
         metrics::gauge!("mux_connections_max", "listener" => self.listener).set(self.max as f64);
         let heard = Instant::now();
-        let about = InboundConnectionInfo { address: tcp.peer_addr().ok(), calls: InFlightCalls::default() };
+        let address = tcp.peer_addr().ok().map(|peer| (peer.ip().to_canonical(), peer.port()).into());
+        let about = InboundConnectionInfo { address, calls: InFlightCalls::default() };
         let mut open = self.open.lock();
         let number = open.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1));
         open.insert(number, about.calls.clone());

@@ -80,6 +80,7 @@ pub mod offers;
 mod old_encodings;
 mod ownership;
 pub mod parts;
+mod premise;
 mod pruning;
 mod raised_indexes;
 mod readers;

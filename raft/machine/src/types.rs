@@ -13,7 +13,7 @@ pub use amount::Msat;
 pub use application::{ApplicationId, Scope};
 pub use circuit_key::CircuitKey;
 pub use hash::{NodePubkey, OfferId, ParseHexError, PaymentHash, SetId, StoreId, WrongLength};
-pub use secret::{PaymentSecret, Preimage};
+pub use secret::{BackupKey, PaymentSecret, Preimage};
 
 /// A replica's id, which is never reused within a cluster. A replica whose disk was wiped rejoins under a new id.
 pub type ReplicaId = u64;

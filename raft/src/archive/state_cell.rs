@@ -79,7 +79,7 @@ impl StateCell {
         if !is_blank {
             *kept = None;
         } else if kept.is_none() && self.suspension.awaits_proxies() {
-            *kept = Some(state.for_backup());
+            *kept = Some(state.clone());
         }
     }
 
@@ -88,7 +88,7 @@ impl StateCell {
     pub(crate) fn for_backup(&self) -> State {
         let state = self.state.read();
         let kept = self.before_blanks.lock().clone().filter(|_| self.suspension.awaits_proxies());
-        kept.unwrap_or_else(|| state.for_backup())
+        kept.unwrap_or_else(|| state.clone())
     }
 
     /// Returns the state hashes after recent entries, for comparison with other replicas.

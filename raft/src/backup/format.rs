@@ -1,10 +1,15 @@
-use crate::machine::LogPosition;
 use crate::machine::archive::ArchiveTip;
-use crate::types::{LogTimeMs, ReplicaId};
+use crate::machine::model::InvoiceState;
+use crate::machine::{LogPosition, State};
+use crate::types::{BackupKey, LogTimeMs, ReplicaId};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::hmac;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 // The console checks the framing too, in `node/console/assets/backup-check.js`.
 pub(super) const MAGIC: &[u8; 8] = b"MUXBKUP\x01";
+pub(super) const SEALED_MAGIC: &[u8; 8] = b"MUXBKUP\x02";
 
 pub(super) const HEADER: u8 = 1;
 pub(super) const STATE: u8 = 2;
@@ -30,6 +35,20 @@ pub struct BackupLabel {
     pub version: String,
 }
 
+impl BackupLabel {
+    /// Returns the label of a backup that this version writes.
+    #[must_use]
+    pub fn new(cluster_name: &str, network: &str, node: &impl ToString) -> Self {
+        let version = env!("CARGO_PKG_VERSION").into();
+        Self {
+            cluster_name: cluster_name.into(),
+            network: network.into(),
+            node_pubkey: node.to_string(),
+            version,
+        }
+    }
+}
+
 /// The metadata at the start of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
@@ -53,11 +72,62 @@ pub struct BackupHeader {
     pub archive: ArchiveTip,
 }
 
+/// What a backup tells without its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupOutline {
+    pub header: BackupHeader,
+    pub invoices: BTreeMap<InvoiceState, u64>,
+    pub unresolved_htlcs: usize,
+}
+
+impl BackupOutline {
+    pub(super) fn of(header: BackupHeader, state: &State) -> Self {
+        let unresolved_htlcs =
+            state.front_nodes().map(|front| state.unresolved_htlcs(&front.node).count()).sum();
+        Self { header, invoices: state.invoice_counts(), unresolved_htlcs }
+    }
+}
+
+/// Encrypts or decrypts the payloads of one backup, in their order. Its key depends on the first frame, which it thus authenticates.
+#[derive(Clone, Debug)]
+pub(super) struct Cipher {
+    key: LessSafeKey,
+    payloads: u64,
+}
+
+impl Cipher {
+    pub(super) fn new(key: &BackupKey, first_payload: &[u8]) -> Self {
+        let bytes = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.0.as_slice()), first_payload);
+        let key = UnboundKey::new(&CHACHA20_POLY1305, bytes.as_ref()).expect("the key should have 32 bytes");
+        Self { key: LessSafeKey::new(key), payloads: 0 }
+    }
+
+    pub(super) fn seal(&mut self, kind: u8, payload: &mut Vec<u8>) {
+        let nonce = self.next_nonce();
+        self.key
+            .seal_in_place_append_tag(nonce, Aad::from([kind]), payload)
+            .expect("a payload should be below 256 GiB");
+    }
+
+    pub(super) fn open<'a>(&mut self, kind: u8, payload: &'a mut [u8]) -> Option<&'a mut [u8]> {
+        let nonce = self.next_nonce();
+        self.key.open_in_place(nonce, Aad::from([kind]), payload).ok()
+    }
+
+    fn next_nonce(&mut self) -> Nonce {
+        self.payloads += 1;
+        let mut nonce = [0; 12];
+        nonce[4..].copy_from_slice(&self.payloads.to_be_bytes());
+        Nonce::assume_unique_for_key(nonce)
+    }
+}
+
 /// The final frame of a backup, with totals for verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndFrame {
     pub(super) state_bytes: u64,
     pub(super) records: u64,
+    /// The archive's hash, or in a sealed backup that of all earlier payloads.
     pub(super) hash: [u8; 32],
 }
 

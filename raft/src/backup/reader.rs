@@ -1,10 +1,12 @@
 use super::format::{
-    BackupHeader, END, EndFrame, FRAME_HEAD_BYTES, HEADER, MAGIC, PAYLOAD_BYTES_MAX, RECORDS, RecordsFrame,
-    STATE,
+    BackupHeader, BackupOutline, Cipher, END, EndFrame, FRAME_HEAD_BYTES, HEADER, MAGIC, PAYLOAD_BYTES_MAX,
+    RECORDS, RecordsFrame, SEALED_MAGIC, STATE,
 };
 use crate::machine::archive::{ArchiveRecord, ArchiveUnreadable, NewRecord, roll};
 use crate::machine::{SnapshotError, State};
+use crate::types::BackupKey;
 use serde::de::DeserializeOwned;
+use sha2::{Digest as _, Sha256};
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -28,6 +30,12 @@ pub enum BackupError {
         /// A description of the defect.
         reason: String,
     },
+    /// The backup was sealed with another key, or was changed since.
+    #[error(
+        "{path} was altered, or sealed with another seed. It claims to be a backup of virtual node {node_pubkey}: use the seed of \
+         the cluster that made the backup"
+    )]
+    Sealed { path: PathBuf, node_pubkey: String },
     /// The state in the backup is from a newer version or cannot be decoded.
     #[error("backup {path}: {source}")]
     State {
@@ -47,8 +55,6 @@ pub struct BackupSummary {
     pub state: State,
     /// The number of archive records in the backup.
     pub records: u64,
-    /// The file size in bytes.
-    pub bytes: u64,
 }
 
 /// A backup that can be read more than once, such as a file that is decrypted while it is read.
@@ -73,90 +79,111 @@ impl BackupSource for PathBuf {
     }
 }
 
-/// Reads and verifies a whole backup. Blocks.
+/// Reads and verifies a whole backup. A sealed one needs its key. Blocks.
 ///
 /// # Errors
 /// See [`BackupError`].
-pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
-    inspect_source(&path.to_owned())
+pub fn inspect(path: &Path, key: Option<&BackupKey>) -> Result<BackupSummary, BackupError> {
+    read((&path.to_owned(), key), |_| Ok(()))
 }
 
-/// Like [`inspect`], for any source.
+/// Checks that a backup is complete and undamaged, which needs no key. `path` is for messages. Blocks.
 ///
 /// # Errors
 /// See [`BackupError`].
-pub fn inspect_source(source: &dyn BackupSource) -> Result<BackupSummary, BackupError> {
-    read(source, |_| Ok(()))
+pub fn verify(path: &Path, file: impl Read) -> Result<BackupOutline, BackupError> {
+    Ok(BackupReader { path, file }.read_all(None, |_| Ok(()))?.0)
 }
+
+/// A backup with its key.
+pub(super) type KeyedSource<'a> = (&'a dyn BackupSource, Option<&'a BackupKey>);
 
 /// Reads and verifies a whole backup, and passes its archive records to `take` in order. Blocks.
 pub(super) fn read(
-    source: &dyn BackupSource,
+    (source, key): KeyedSource<'_>,
     take: impl FnMut(Vec<NewRecord>) -> Result<(), ArchiveUnreadable>,
 ) -> Result<BackupSummary, BackupError> {
     let path = source.path();
-    let failed = |source| BackupError::Io { path: path.to_path_buf(), source };
-    let file = BufReader::with_capacity(1 << 20, source.open().map_err(failed)?);
-    let bytes = std::fs::metadata(path).map_err(failed)?.len();
-    BackupReader { path, file }.read_all(bytes, take)
+    let file = source.open().map_err(|source| BackupError::Io { path: path.to_path_buf(), source })?;
+    let mut reader = BackupReader { path, file: BufReader::with_capacity(1 << 20, file) };
+    let (BackupOutline { header, .. }, state) = reader.read_all(key, take)?;
+    let state = state.ok_or_else(|| reader.sealed(&header))?;
+    Ok(BackupSummary { records: header.archive.next.saturating_sub(header.archive.first), header, state })
 }
 
-struct BackupReader<'path> {
+struct BackupReader<'path, R> {
     path: &'path Path,
-    file: BufReader<Box<dyn Read>>,
+    file: R,
 }
 
-impl BackupReader<'_> {
+impl<R: Read> BackupReader<'_, R> {
+    /// Returns no state for a sealed backup without its key.
     fn read_all(
         &mut self,
-        bytes: u64,
+        key: Option<&BackupKey>,
         mut take: impl FnMut(Vec<NewRecord>) -> Result<(), ArchiveUnreadable>,
-    ) -> Result<BackupSummary, BackupError> {
+    ) -> Result<(BackupOutline, Option<State>), BackupError> {
         let mut magic = [0; MAGIC.len()];
         self.fill(&mut magic)?;
-        if &magic != MAGIC {
+        if &magic != MAGIC && &magic != SEALED_MAGIC {
             return Err(self.damaged("the file does not start with the backup signature"));
         }
-        let header: BackupHeader = match self.frame()? {
-            (HEADER, payload) => self.decode(&payload)?,
-            _ => return Err(self.damaged("the header is missing")),
+        let (HEADER, first) = self.frame()? else { return Err(self.damaged("the header is missing")) };
+        let sealed = (&magic == SEALED_MAGIC).then(|| self.decode::<(BackupOutline, [u8; 32])>(&first));
+        let sealed = sealed.transpose()?.map(|(outline, _salt)| outline);
+        let header: BackupHeader = match &sealed {
+            Some(outline) => outline.header.clone(),
+            None => self.decode(&first)?,
         };
-        let mut state = Vec::new();
+        let mut cipher = key.filter(|_| sealed.is_some()).map(|key| Cipher::new(key, &first));
+        let (mut state, mut digest) = (Vec::new(), Sha256::new_with_prefix(&first));
         let (mut next, mut hash) = (header.archive.first, header.archive.first_hash);
         let end: EndFrame = loop {
-            match self.frame()? {
-                (STATE, piece) => state.extend(piece),
-                (RECORDS, payload) => {
-                    let chunk: RecordsFrame = self.decode(&payload)?;
+            let (kind, mut stored) = self.frame()?;
+            if kind == END {
+                break self.decode(&stored)?;
+            }
+            digest.update(&stored);
+            let payload = match &mut cipher {
+                Some(cipher) => cipher.open(kind, &mut stored).ok_or_else(|| self.sealed(&header))?,
+                None if sealed.is_some() => continue,
+                None => &mut stored,
+            };
+            match kind {
+                STATE => state.extend_from_slice(payload),
+                RECORDS => {
+                    let chunk: RecordsFrame = self.decode(payload)?;
                     if chunk.first != next {
                         return Err(self.damaged("archive records are missing"));
                     }
                     let records = self.records(chunk, &mut next, &mut hash)?;
                     take(records).map_err(|error| self.damaged(&error.to_string()))?;
                 }
-                (END, payload) => break self.decode(&payload)?,
-                (kind, _) => return Err(self.damaged(&format!("unknown frame kind {kind}"))),
+                _ => return Err(self.damaged(&format!("unknown frame kind {kind}"))),
             }
         };
-        let records = next.saturating_sub(header.archive.first);
-        let whole = end.hash == hash
-            && end.records == records
-            && (next, hash) == (header.archive.next, header.archive.hash);
-        if !whole || u64::try_from(state.len()).ok() != Some(end.state_bytes) {
-            return Err(self.damaged("the archive records or the state are incomplete"));
+        if self.file.read(&mut [0]).map_err(|source| self.failed(source))? > 0 {
+            return Err(self.damaged("unexpected data follows the end of the backup"));
         }
-        let mut rest = [0; 1];
-        match self.file.read(&mut rest) {
-            Ok(0) => {}
-            Ok(_) => return Err(self.damaged("unexpected data follows the end of the backup")),
-            Err(source) => return Err(self.failed(source)),
+        let incomplete = || self.damaged("the archive records or the state are incomplete");
+        if end.hash != if sealed.is_some() { digest.finalize().into() } else { hash } {
+            return Err(incomplete());
+        }
+        if let Some(outline) = sealed.filter(|_| cipher.is_none()) {
+            return Ok((outline, None));
+        }
+        if (next, hash) != (header.archive.next, header.archive.hash)
+            || (end.records, end.state_bytes)
+                != (next.saturating_sub(header.archive.first), state.len() as u64)
+        {
+            return Err(incomplete());
         }
         let state = State::decode_snapshot(&state)
             .map_err(|source| BackupError::State { path: self.path.to_path_buf(), source })?;
         if state.applied() != header.at || state.archive_tip() != &header.archive {
             return Err(self.damaged("the state does not match the header"));
         }
-        Ok(BackupSummary { header, state, records, bytes })
+        Ok((BackupOutline::of(header, &state), Some(state)))
     }
 
     /// Decodes a chunk of records and advances the rolling hash.
@@ -211,6 +238,13 @@ impl BackupReader<'_> {
 
     fn undecodable(&self) -> BackupError {
         self.damaged("a frame cannot be decoded; a newer version may have written it")
+    }
+
+    fn sealed(&self, header: &BackupHeader) -> BackupError {
+        BackupError::Sealed {
+            path: self.path.to_path_buf(),
+            node_pubkey: header.label.node_pubkey.escape_default().to_string(),
+        }
     }
 
     fn failed(&self, source: io::Error) -> BackupError {

@@ -1,6 +1,6 @@
-use super::reader::{self, BackupError, BackupSource, BackupSummary};
+use super::reader::{self, BackupError, BackupSource, BackupSummary, KeyedSource};
 use super::staging::StagingDirectory;
-use crate::archive::{Archive, DiskArchives, OpenArchive};
+use crate::archive::{Archive, OpenArchive};
 use crate::codec::marks;
 use crate::latch::FatalErrorLatch;
 use crate::machine::State;
@@ -9,8 +9,8 @@ use crate::machine::model::InvoiceState;
 use crate::raft_types::{LogId, SnapshotMeta, StoredMembership, log_id, vote};
 use crate::replica::directory::DataDirectory;
 use crate::snapshot::{SnapshotDirectory, SnapshotFile};
-use crate::store::{Change, Mark, OpenEngine, SledEngine, StoreOwner};
-use crate::types::{LogIndex, ReplicaId};
+use crate::store::{Change, Mark, OpenEngine, StoreOwner};
+use crate::types::{BackupKey, LogIndex, ReplicaId};
 use openraft::{BasicNode, Membership};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,8 +20,6 @@ use std::{fs, io};
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct RestorePlan {
-    /// The path of the backup file.
-    pub backup: PathBuf,
     /// The data directory to create. It must be absent or empty, and may be a mounted volume.
     pub data_dir: PathBuf,
     /// The id of the new cluster. It must differ from the backup's, because members of the old cluster may still be
@@ -31,8 +29,6 @@ pub struct RestorePlan {
     pub replica: ReplicaId,
     /// The address at which other replicas will reach the initial member.
     pub address: String,
-    /// Whether to cancel open invoices, so that an invoice paid after the backup cannot be paid again.
-    pub void_open: bool,
 }
 
 /// The result of a restore.
@@ -70,62 +66,22 @@ pub enum RestoreError {
     },
 }
 
-/// Creates the data directory of a new cluster's first replica from a backup. The directory appears only once it is
-/// complete. Blocks.
-///
-/// The new cluster has only the backup's contents, and continues its numbers. `muxd restore` also reads the journals,
-/// with [`restore_new_cluster_with`].
-///
-/// # Errors
-/// See [`RestoreError`]. A failed restore changes nothing.
-pub fn restore_new_cluster(plan: &RestorePlan) -> Result<RestoreSummary, RestoreError> {
-    restore_new_cluster_with(plan, &mut |state, archive, _| {
-        state.begin_anew();
-        if plan.void_open { void_open(state, archive).map_err(failed) } else { Ok(0) }
-    })
-}
-
-/// Turns a backup's state and archive into those of a new cluster, and returns the number of canceled invoices. It may
-/// create files in the given directory, which becomes the data directory.
-type Conversion<'a> = dyn FnMut(&mut State, &dyn Archive, &Path) -> Result<u64, RestoreError> + 'a;
-
-/// Restores like [`restore_new_cluster`], but `convert` makes the changes, usually with [`super::RecoveredBooks`].
-///
-/// # Errors
-/// As for [`restore_new_cluster`].
-pub fn restore_new_cluster_with(
-    plan: &RestorePlan,
-    convert: &mut Conversion<'_>,
-) -> Result<RestoreSummary, RestoreError> {
-    restore_to_storage(plan, (&SledEngine::opener(), &DiskArchives), convert)
-}
-
 /// Opens the Raft log and the archive.
 type Storage<'a> = (&'a dyn OpenEngine, &'a dyn OpenArchive);
 
-/// Restores like [`restore_new_cluster_with`], to a disk that may be simulated.
-pub fn restore_to_storage(
-    plan: &RestorePlan,
-    storage: Storage<'_>,
-    convert: &mut Conversion<'_>,
-) -> Result<RestoreSummary, RestoreError> {
-    let backup = VerifiedBackup::new(&plan.backup)?;
-    restore_members((plan, &[]), &backup, storage, &mut |state, archive, dir| convert(state, &**archive, dir))
-}
-
 /// A backup that has been read to its end once.
 pub struct VerifiedBackup<'a> {
-    source: &'a dyn BackupSource,
+    source: KeyedSource<'a>,
     pub summary: BackupSummary,
 }
 
 impl<'a> VerifiedBackup<'a> {
-    pub fn new(source: &'a dyn BackupSource) -> Result<Self, BackupError> {
-        Ok(Self { source, summary: reader::inspect_source(source)? })
+    pub fn new(source: &'a dyn BackupSource, key: Option<&'a BackupKey>) -> Result<Self, BackupError> {
+        Ok(Self { source: (source, key), summary: reader::read((source, key), |_| Ok(()))? })
     }
 
     pub fn path(&self) -> &Path {
-        self.source.path()
+        self.source.0.path()
     }
 }
 
@@ -137,14 +93,20 @@ pub struct RestoredMember {
     pub data_dir: PathBuf,
 }
 
-type SharedConversion<'a> = dyn FnMut(&mut State, &Arc<dyn Archive>, &Path) -> Result<u64, RestoreError> + 'a;
+/// Turns a backup's state and archive into those of a new cluster, and returns the number of canceled invoices. It may
+/// create files in the given directory, which becomes the data directory.
+type Conversion<'a> = dyn FnMut(&mut State, &Arc<dyn Archive>, &Path) -> Result<u64, RestoreError> + 'a;
 
-/// Restores like [`restore_to_storage`], into the plan's replica and the `others`, which all become voters.
+/// Creates the data directories of the plan's replica and the `others`, which all become voters. Each appears only once it is
+/// complete. Blocks.
+///
+/// # Errors
+/// See [`RestoreError`]. A failed restore changes nothing.
 pub fn restore_members(
     (plan, others): (&RestorePlan, &[RestoredMember]),
     backup: &VerifiedBackup<'_>,
     storage: Storage<'_>,
-    convert: &mut SharedConversion<'_>,
+    convert: &mut Conversion<'_>,
 ) -> Result<RestoreSummary, RestoreError> {
     let header = &backup.summary.header;
     if header.cluster_id == plan.cluster_id {
@@ -186,10 +148,10 @@ pub fn restore_members(
 /// Writes the backup's records to a new archive in `dir`, and converts the state. Returns the number of canceled invoices.
 fn fill_archive(
     (cluster_id, dir): ([u8; 32], &Path),
-    backup: &dyn BackupSource,
+    backup: KeyedSource<'_>,
     archives: &dyn OpenArchive,
     state: &mut State,
-    convert: &mut SharedConversion<'_>,
+    convert: &mut Conversion<'_>,
 ) -> Result<u64, RestoreError> {
     let directory = DataDirectory::open(dir).map_err(failed)?;
     let archive = archives.open(&directory.archive(), &cluster_id, FatalErrorLatch::new()).map_err(failed)?;
@@ -274,7 +236,7 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Cancels the open invoices, and returns their number.
-pub(super) fn void_open(state: &mut State, archive: &dyn Archive) -> Result<u64, ArchiveUnreadable> {
+pub(crate) fn void_open(state: &mut State, archive: &dyn Archive) -> Result<u64, ArchiveUnreadable> {
     let before = open_count(state);
     state.void_open();
     while state.resting_count() > 0 {

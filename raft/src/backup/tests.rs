@@ -1,5 +1,5 @@
 use super::*;
-use crate::archive::{Archive, ArchiveOpenError, DiskArchive, MemoryArchive};
+use crate::archive::{Archive, ArchiveOpenError, DiskArchive, DiskArchives, MemoryArchive};
 use crate::consensus::{Consensus as _, StateCell};
 use crate::latch::FatalErrorLatch;
 use crate::local::LocalConsensus;
@@ -7,12 +7,25 @@ use crate::machine::archive::{ArchiveTip, NewRecord};
 use crate::machine::command::CancelScope;
 use crate::machine::{Command, State};
 use crate::store::{OpenEngine as _, SledEngine, StoreOwner};
-use crate::testing::{add_invoice, hash};
+use crate::testing::{add_invoice, hash, restore_alone};
+use crate::types::BackupKey;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const TIME: u64 = 1_700_000_000_000;
+static KEY: BackupKey = BackupKey([5; 32]);
+
+/// Reads a backup with its key, and checks that a verification without the key has the same result.
+fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
+    let read = super::inspect(path, Some(&KEY));
+    let outline = verify(path, std::fs::File::open(path).unwrap());
+    assert_eq!(
+        outline.ok(),
+        read.as_ref().ok().map(|read| BackupOutline::of(read.header.clone(), &read.state))
+    );
+    read
+}
 
 /// Returns a cluster with this many archived invoices, every second one canceled.
 fn log(invoices: u16) -> LocalConsensus {
@@ -35,6 +48,7 @@ fn log_of(invoices: u16, text: usize) -> LocalConsensus {
 fn bytes_of(log: &LocalConsensus) -> Vec<u8> {
     let label = BackupLabel { cluster_name: "mux".into(), ..BackupLabel::default() };
     let frames = BackupFrames::of(log.state(), [9; 32], label, 1, TIME);
+    let frames = if frames.needs_seal() { frames.sealed(&KEY) } else { frames };
     frames.map(|frame| frame.unwrap()).collect::<Vec<_>>().concat()
 }
 
@@ -50,7 +64,7 @@ fn a_backup_holds_state_and_archive_of_one_moment() {
     let log = log(4_000);
     let bytes = bytes_of(&log);
     let mut records = Vec::new();
-    let summary = reader::read(&write(dir.path(), &bytes), |chunk| {
+    let summary = reader::read((&write(dir.path(), &bytes), Some(&KEY)), |chunk| {
         records.extend(chunk);
         Ok(())
     })
@@ -65,7 +79,48 @@ fn a_backup_holds_state_and_archive_of_one_moment() {
         assert!(known == record.record && hash_after == record.hash_after);
     }
     assert_eq!(summary.header.label.cluster_name, "mux");
-    assert_eq!(summary.bytes, u64::try_from(bytes.len()).unwrap());
+}
+
+#[test]
+fn a_sealed_backup_shows_no_record_and_opens_only_unaltered_and_with_its_key() {
+    let (dir, log) = (tempfile::tempdir().unwrap(), log(8));
+    let (sealed, plain) =
+        (bytes_of(&log), BackupFrames::of(log.state(), [9; 32], BackupLabel::default(), 1, TIME));
+    let shows = |bytes: &[u8]| bytes.windows(32).any(|window| window == hash(3).0);
+    assert!(shows(&plain.flat_map(Result::unwrap).collect::<Vec<_>>()) && !shows(&sealed));
+    assert_ne!(sealed, bytes_of(&log), "each backup has its own salt");
+
+    let length = u32::from_le_bytes(sealed[9..13].try_into().unwrap()) as usize;
+    let mut header = sealed[13..13 + length].to_vec();
+    header[0] ^= 1;
+    let altered = [&sealed[..8], &format::frame(format::HEADER, &header), &sealed[17 + length..]].concat();
+    for (bytes, key) in [(&sealed, None), (&sealed, Some(&BackupKey([6; 32]))), (&altered, Some(&KEY))] {
+        assert!(matches!(super::inspect(&write(dir.path(), bytes), key), Err(BackupError::Sealed { .. })));
+    }
+}
+
+#[test]
+fn the_newest_complete_base_is_put_together_from_interleaved_pieces() {
+    let log = log_of(40, 20_000);
+    let base = || {
+        log.advance(1_000);
+        log.commit(Command::Tick, None);
+        let frames = BackupFrames::of(log.state(), [9; 32], BackupLabel::default(), 1, TIME).sealed(&KEY);
+        let time_ms = frames.header().log_time_ms;
+        (time_ms, BasePiece::split(frames).map(|piece| piece.unwrap().encode()).collect::<Vec<_>>())
+    };
+    let [(first_ms, first), (second_ms, second), (_, mut torn)] = [(); 3].map(|()| base());
+    torn.remove(2);
+    let interleaved = second.iter().zip(&torn).flat_map(<[_; 2]>::from).chain(second.last());
+    let copy: Vec<_> = first.iter().chain(interleaved).collect();
+    for (until_ms, expected) in
+        [(u64::MAX, Some(second_ms)), (second_ms - 1, Some(first_ms)), (first_ms - 1, None)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let mut newest = NewestBase::new(dir.path(), until_ms);
+        copy.iter().for_each(|piece| newest.add(BasePiece::decode(piece).unwrap()).unwrap());
+        assert_eq!(newest.finish().map(|(file, _)| inspect(&file).unwrap().header.log_time_ms), expected);
+    }
 }
 
 #[test]
@@ -81,14 +136,17 @@ fn a_restored_raft_log_has_the_write_ahead_format() {
         let (dir, log) = (tempfile::tempdir().unwrap(), LocalConsensus::new(1, TIME));
         log.commit(Command::raise_feature_level_to(level), None);
         let plan = RestorePlan {
-            backup: write(dir.path(), &bytes_of(&log)),
             data_dir: dir.path().join("data"),
             cluster_id: [8; 32],
             replica: 1,
             address: "replica-1:1".into(),
-            void_open: false,
         };
-        restore_new_cluster(&plan).unwrap();
+        restore_alone(
+            &write(dir.path(), &bytes_of(&log)),
+            &plan,
+            (&SledEngine::opener(), &DiskArchives),
+            false,
+        );
         let (store, owner) = (plan.data_dir.join("log"), StoreOwner { cluster_id: [8; 32], replica: 1 });
         assert_eq!(SledEngine::opener().open(&store, owner).unwrap().1.marks.len(), 3);
         // Only a store in the write-ahead format needs this file.
@@ -125,9 +183,11 @@ fn a_truncated_or_extended_backup_is_reported_as_damaged() {
 fn inspect_rejects_a_backup_that_lacks_any_frame() {
     let dir = tempfile::tempdir().unwrap();
     let log = log(4_000);
-    let frames: Vec<_> =
-        BackupFrames::of(log.state(), [9; 32], BackupLabel::default(), 1, TIME).map(Result::unwrap).collect();
-    assert!(frames.len() >= 5, "{} pieces", frames.len());
+    let frames: Vec<_> = BackupFrames::of(log.state(), [9; 32], BackupLabel::default(), 1, TIME)
+        .sealed(&KEY)
+        .map(Result::unwrap)
+        .collect();
+    assert!(frames.len() >= 4, "{} pieces", frames.len());
     for missing in 0..frames.len() {
         let rest: Vec<u8> = (0..)
             .zip(&frames)
@@ -220,11 +280,11 @@ fn a_backup_taken_during_pruning_either_fails_or_is_complete() {
         Ok(Arc::new(DiskArchive::open(dir, &[9; 32], FatalErrorLatch::new())?) as Arc<dyn Archive>)
     });
     println!("whole: {in_memory:?}");
-    // The frames are the magic, the header, a small state, 3.3 MB of records (the first half is pruned) and the end
+    // The frames are the header, a small state, 3.3 MB of records (the first half is pruned) and the end
     // frame.
-    assert!(in_memory.len() > 3 + 4);
+    assert!(in_memory.len() > 2 + 4);
     assert!(in_memory.iter().filter(|whole| **whole).count() >= 2);
-    assert!(in_memory.iter().filter(|whole| !**whole).count() >= 5);
+    assert!(in_memory.iter().filter(|whole| !**whole).count() >= 4);
     assert!(
         in_memory.is_sorted(),
         "pruning records that were already read must not fail the backup: {in_memory:?}"

@@ -8,13 +8,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 impl MemberList {
-    /// Returns the members whose slots are not in `names`, in removal order. Unreachable members come first, because
+    /// Returns the members whose slots are not in `names`, in removal order. Unreachable and draining members come first, because
     /// removing them does not weaken the cluster. The leader comes last, because removing it moves leadership.
     #[must_use]
     pub fn unwanted(&self, names: &BTreeMap<ReplicaId, String>) -> Vec<ReplicaId> {
         let goes = |id| !names.contains_key(&self.seat_of(id)) || self.is_half_removed(id);
         let mut unwanted: Vec<_> = self.members.iter().filter(|member| goes(member.id)).collect();
-        unwanted.sort_by_key(|member| (member.leader, member.reachable, Reverse(self.seat_of(member.id))));
+        unwanted.sort_by_key(|member| {
+            (member.leader, member.reachable && !member.leaving, Reverse(self.seat_of(member.id)))
+        });
         unwanted.iter().map(|member| member.id).collect()
     }
 

@@ -26,10 +26,7 @@ pub fn judge_drain(members: &[MemberView], id: ReplicaId, force: bool) -> Result
     if !voters.contains(&id) {
         return Ok(Vec::new());
     }
-    // A member that is already draining will be down soon, so do not count it.
-    let leaves = |other: &ReplicaId| members.iter().any(|member| member.id == *other && member.leaving);
-    let staying: BTreeSet<_> =
-        reachable(members).into_iter().filter(|other| *other != id && !leaves(other)).collect();
+    let staying = reachable(members).into_iter().filter(|other| *other != id).collect();
     let without = QuorumHealth::of(&voters, &staying);
     match without.spare() {
         Some(0) => {
@@ -100,6 +97,12 @@ fn check_promotion(list: &MemberList, id: ReplicaId) -> Result<Option<Vec<String
             member.address
         );
         return Err(Refusal::new(RefusalKind::NotYet, text));
+    }
+    if member.leaving {
+        return Err(Refusal::new(
+            RefusalKind::NotYet,
+            format!("replica {id} is draining; promote it after its restart"),
+        ));
     }
     let lag = member.lag.unwrap_or(u64::MAX);
     if lag > PROMOTE_LAG_MAX {
@@ -239,8 +242,9 @@ fn voters(members: &[MemberView]) -> BTreeSet<ReplicaId> {
     members.iter().filter(|member| member.voter).map(|member| member.id).collect()
 }
 
+/// A member that is draining will be down soon, so it does not count.
 fn reachable(members: &[MemberView]) -> BTreeSet<ReplicaId> {
-    members.iter().filter(|member| member.reachable).map(|member| member.id).collect()
+    members.iter().filter(|member| member.reachable && !member.leaving).map(|member| member.id).collect()
 }
 
 #[cfg(test)]

@@ -122,9 +122,14 @@ impl LeaderGateway for LeaderGatewayService {
         &self,
         request: Request<pb::ListMembersRequest>,
     ) -> Result<Response<pb::ListMembersResponse>, Status> {
-        self.accept(request, |message| message.header.as_ref())?;
-        let leads = self.core.local.status.borrow().leads;
-        let members = if leads { self.core.membership.member_views() } else { Vec::new() };
+        let (source, message) = self.accept(request, |message| message.header.as_ref())?;
+        let (leads, draining) =
+            (self.core.local.status.borrow().leads, message.reserves_drain.then_some(source));
+        let members = if leads {
+            self.core.membership.list_here(draining).await.map_err(Status::unavailable)?
+        } else {
+            Vec::new()
+        };
         let members = members.into_iter().map(wire::view_to_pb).collect();
         Ok(Response::new(pb::ListMembersResponse { leads, members }))
     }

@@ -26,6 +26,7 @@ use crate::consensus::{ProposeError, RaftStatus};
 use crate::machine::{Command, State, level};
 use crate::members::{
     MemberChange, MemberChanged, MemberError, MemberList, MemberView, Refusal, RefusalKind, judge,
+    judge_drain,
 };
 use crate::raft_types::TypeConfig;
 use crate::types::ReplicaId;
@@ -111,7 +112,7 @@ pub(crate) struct Membership {
     pub(super) set_aside: OnceLock<()>,
     /// For each unresponsive replica, the time at which its replacement first requested its member slot. Leader only.
     missed: parking_lot::Mutex<BTreeMap<ReplicaId, Instant>>,
-    /// Held during a membership change.
+    /// Held during a membership change, and while a drain is reserved.
     changing: tokio::sync::Mutex<()>,
     /// Prevents the feature level from rising while a replica joins, because the replica was checked against the
     /// current level. Held during a join and while a level increase is proposed. A proposed increase may be applied
@@ -363,16 +364,17 @@ impl Membership {
     }
 
     /// Lists the members as the leader sees them.
-    pub(crate) async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
+    pub(crate) async fn members(&self, reserves_drain: bool) -> Result<Vec<MemberView>, ProposeError> {
         let unavailable = |reason: String| self.local.leader_unavailable(reason);
         if self.local.status.borrow().leads {
-            return Ok(self.member_views());
+            return self.list_here(reserves_drain.then_some(self.local.id)).await.map_err(unavailable);
         }
         let leader = self.local.metrics().current_leader.filter(|leader| *leader != self.local.id);
         let leader = leader.ok_or_else(|| unavailable("no leader is known".into()))?;
         let failed = |reason: &str| unavailable(format!("leader {leader}: {reason}"));
         let mut client = self.local.gateway_of(leader).map_err(|status| failed(status.message()))?;
-        let message = pb::ListMembersRequest { header: Some(self.local.peers.header(leader)) };
+        let message =
+            pb::ListMembersRequest { header: Some(self.local.peers.header(leader)), reserves_drain };
         match timeout(LIST_MAX, client.list_members(message)).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
@@ -384,6 +386,21 @@ impl Membership {
             Ok(Err(status)) => Err(failed(status.message())),
             Err(_) => Err(failed("the request timed out")),
         }
+    }
+
+    /// Lists the members on the leader, and then counts `draining` as leaving if they can spare it.
+    pub(crate) async fn list_here(&self, draining: Option<ReplicaId>) -> Result<Vec<MemberView>, String> {
+        let Some(id) = draining else { return Ok(self.member_views()) };
+        let alone = timeout(LIST_MAX / 2, self.changing.lock())
+            .await
+            .ok()
+            .filter(|_| self.local.status.borrow().leads);
+        let _alone = alone.ok_or("the members or the leader are changing")?;
+        let members = self.member_views();
+        if judge_drain(&members, id, false).is_ok() {
+            self.leaving.heard(id);
+        }
+        Ok(members)
     }
 
     /// Lists the members from the local replication state. Meaningful only on the leader.

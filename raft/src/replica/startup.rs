@@ -29,6 +29,7 @@ use mux_proto::mux::raft::v1::archive_transfer_server::ArchiveTransferServer;
 use mux_proto::mux::raft::v1::leader_gateway_server::LeaderGatewayServer;
 use mux_proto::mux::raft::v1::raft_transport_server::RaftTransportServer;
 use mux_proto::mux::raft::v1::relay_server::RelayServer;
+use std::net::Ipv6Addr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -221,8 +222,12 @@ fn check(config: &ReplicaConfig) -> Result<(), StartError> {
 }
 
 fn bind(config: &ReplicaConfig, bound: Option<std::net::TcpListener>) -> Result<TcpListener, StartError> {
+    // The replica's name may have only IPv6 addresses. Mutual TLS protects this listener on every interface.
+    let ip =
+        if config.listen.ip().is_unspecified() { Ipv6Addr::UNSPECIFIED.into() } else { config.listen.ip() };
     let listen = || {
-        let listener = bound.map_or_else(|| std::net::TcpListener::bind(config.listen), Ok)?;
+        let listener =
+            bound.map_or_else(|| mux_raft_io::listen((ip, config.listen.port()).into(), false), Ok)?;
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener)
     };

@@ -4,7 +4,7 @@
 
 use super::config::StartError;
 use super::core::LocalReplica;
-use super::peer_status::{PeerStatus, ask};
+use super::peer_status::ask;
 use crate::blocking::BlockingWork;
 use crate::machine::State;
 use crate::machine::history::Head;
@@ -95,9 +95,9 @@ pub(super) async fn exchange(local: Arc<LocalReplica>) {
         let own = changes.borrow_and_update().clone();
         if own.awaits_proxies || own != told {
             let members: BTreeMap<_, _> = local.other_members().into_iter().collect();
-            for (_, status) in ask(&local, members.iter()).await {
+            for peer in ask(&local, members.iter()).await.into_iter().filter_map(|(_, peer)| peer.history) {
                 if local.cell.suspension().get().is_comparing() {
-                    follow(&local, &status).await;
+                    follow(&local, &peer).await;
                 }
             }
         }
@@ -111,20 +111,13 @@ pub(super) async fn exchange(local: Arc<LocalReplica>) {
     }
 }
 
-/// Ends the wait if the peer serves, and this replica has reached its state. A leader before version 0.10.0 always serves.
-async fn follow(local: &LocalReplica, peer: &PeerStatus) {
-    let suspension = local.cell.suspension();
-    let Some(history) = &peer.history else {
-        if peer.leads {
-            suspension.confirm(suspension.revision());
-        }
-        return;
-    };
-    let Some(head) = head_of(history).filter(|_| history.serves) else { return };
+/// Ends the wait if the peer serves, and this replica has reached its state.
+async fn follow(local: &LocalReplica, peer: &pb::History) {
+    let Some(head) = head_of(peer).filter(|_| peer.serves) else { return };
     if local.applied(head.origin.index, Instant::now() + RETRY).await
         && local.cell.read(|state| state.has_reached(&head))
     {
-        suspension.confirm(history.suspension.as_ref().map_or(0, |theirs| theirs.revision));
+        local.cell.suspension().confirm(peer.suspension.as_ref().map_or(0, |theirs| theirs.revision));
     }
 }
 

@@ -24,7 +24,7 @@ fn held(world: &MachineHarness) -> u32 {
 
 /// Restores the state as from a backup, and reconnects both front nodes.
 fn restore(world: &mut MachineHarness) {
-    world.state = State::decode_snapshot(&world.state.for_backup().encode_snapshot()).unwrap();
+    world.state = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
     world.state.begin_anew();
     for number in [1, 2] {
         world.assign(number, 1);

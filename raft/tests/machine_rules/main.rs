@@ -28,6 +28,7 @@ mod pages;
 mod parts;
 mod payment;
 mod preconditions;
+mod premises;
 mod pruning;
 mod recovery;
 mod refusals;

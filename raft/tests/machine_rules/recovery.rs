@@ -81,6 +81,35 @@ impl Restore {
     }
 }
 
+#[test]
+fn only_a_sealed_backup_has_a_waiting_settle_request_and_leads_to_the_clusters_later_state() {
+    use mux_raft::backup::{BackupFrames, BackupLabel, inspect};
+    let mut world = MachineHarness::auto(2).at_level(mux_raft::machine::level::FLOOR);
+    world.add_waiting(1);
+    (1..=2).for_each(|number| world.hold(number, hold_part(1, 1, 500)));
+    let frames =
+        |world: &MachineHarness| BackupFrames::of(&cell(world), [7; 32], BackupLabel::default(), 1, 0);
+    world.down(2);
+    assert_eq!(world.settle_with(1, None, Some(preimage(1)), true), GATE_CLOSED);
+    let plain: Vec<u8> = frames(&world).flat_map(Result::unwrap).collect();
+    let (file, key) = (tempfile::NamedTempFile::new().unwrap(), mux_raft::types::BackupKey([5; 32]));
+    let bytes: Vec<u8> = frames(&world).sealed(&key).flat_map(Result::unwrap).collect();
+    assert!(!bytes.windows(32).chain(plain.windows(32)).any(|window| window == preimage(1).0));
+    std::fs::write(file.path(), bytes).unwrap();
+
+    let (mut state, first) = (inspect(file.path(), Some(&key)).unwrap().state, world.log.len());
+    let mut without = state.clone();
+    without.forget_settle_requests();
+    connect(&mut world, 2);
+    world.propose(2, hold_part(1, 1, 500));
+    for (at, entry) in &world.log[first..] {
+        for one in [&mut state, &mut without] {
+            one.apply(*at, entry.as_ref(), &*world.archive).unwrap();
+        }
+    }
+    assert_eq!([state, without].map(|one| one.chain_hash() == world.state.chain_hash()), [true, false]);
+}
+
 fn cell(world: &MachineHarness) -> StateCell {
     StateCell::new(world.state.clone(), world.archive.clone())
 }

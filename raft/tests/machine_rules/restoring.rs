@@ -253,19 +253,6 @@ fn a_hold_invoice_proved_settled_gets_its_preimage_from_the_application() {
 }
 
 #[test]
-fn a_backup_omits_the_preimage_of_a_pending_settle_request() {
-    let mut world = raised(2);
-    world.add_waiting(1);
-    world.hold(1, of_kind(InvoiceKind::Hold, part(1, 1, 400, 1000)));
-    world.hold(2, of_kind(InvoiceKind::Hold, part(1, 1, 600, 1000)));
-    world.down(2);
-    assert_eq!(world.settle_with(1, None, Some(preimage(1)), true), GATE_CLOSED);
-    let shows = |bytes: Vec<u8>| bytes.windows(32).any(|window| window == preimage(1).0);
-    assert!(shows(world.state.encode_snapshot()));
-    assert!(!shows(world.state.for_backup().encode_snapshot()));
-}
-
-#[test]
 fn a_part_that_lnd_failed_after_the_backup_leaves_its_set_and_is_reported() {
     let mut world = raised(1);
     world.hold(1, part(1, 1, 400, 1000));

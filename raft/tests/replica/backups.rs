@@ -92,10 +92,10 @@ async fn a_backup_reflects_one_log_index_despite_concurrent_commits_archiving_an
     assert!(tip(&cluster, 1).next >= 700 + pieces * 10 + 50, "what was open was archived meanwhile");
 
     let backup = write(&cluster, &bytes);
-    let summary = inspect(&backup).unwrap();
+    let summary = inspect(&backup, None).unwrap();
     assert_eq!((summary.header.at, summary.header.state_hash), (at, state.chain_hash()));
     assert_eq!((summary.records, &summary.header.archive), (700, state.archive_tip()));
-    assert!(summary.state == state.for_backup(), "the state differs from that at entry {}", at.index);
+    assert!(summary.state == state, "the state differs from that at entry {}", at.index);
 
     cluster.stop(1).await;
     let restoration = restore(&mut cluster, backup, false);
@@ -133,12 +133,12 @@ async fn a_backup_fails_if_retention_deletes_its_records_and_the_next_backup_is_
     let error = frames.next().unwrap().unwrap_err().to_string();
     assert!(error.starts_with("archive: record ") && error.ends_with(" is missing"), "{error}");
     assert!(frames.next().is_none(), "nothing follows an error");
-    let inspected = inspect(&write(&cluster, &bytes));
+    let inspected = inspect(&write(&cluster, &bytes), None);
     assert!(matches!(inspected, Err(BackupError::Damaged { .. })), "{inspected:?}");
 
     let again = begin(&cluster);
     let bytes: Vec<u8> = again.frames.flat_map(Result::unwrap).collect();
-    let summary = inspect(&write(&cluster, &bytes)).unwrap();
-    assert!(summary.state == again.state.for_backup());
+    let summary = inspect(&write(&cluster, &bytes), None).unwrap();
+    assert!(summary.state == again.state);
     assert!(summary.header.archive.first >= 600 && summary.records >= 50, "{:?}", summary.header);
 }

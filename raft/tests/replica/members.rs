@@ -213,6 +213,25 @@ async fn concurrent_membership_changes_succeed_or_are_refused_while_another_is_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_one_of_three_simultaneous_drains_is_allowed() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.working_leader().await;
+    cluster.converged().await;
+    let is_allowed = async |id| {
+        let members = cluster.replica(id).reserve_drain().await.unwrap();
+        mux_raft::members::judge_drain(&members, id, false).is_ok()
+    };
+    let allowed = futures::future::join_all([1, 2, 3].map(is_allowed)).await;
+    assert_eq!(allowed.iter().filter(|is_allowed| **is_allowed).count(), 1, "{allowed:?}");
+
+    // The reservation of a replica that then does not drain expires.
+    eventually("the reservation has expired", || cluster.status(leader).leaving.is_empty()).await;
+    cluster.replica(leader).leave();
+    eventually("any next leader knows", || (1..=3).all(|id| cluster.status(id).leaving.contains(&leader)))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leadership_transfer_skips_a_draining_replica() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;

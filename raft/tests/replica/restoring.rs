@@ -2,9 +2,12 @@
 
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices::{add_until, hash};
-use mux_raft::backup::{BackupFrames, BackupLabel, RestorePlan, RestoreSummary, restore_new_cluster};
+use mux_raft::archive::DiskArchives;
+use mux_raft::backup::{BackupFrames, BackupLabel, RestorePlan, RestoreSummary};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::model::InvoiceState;
+use mux_raft::store::SledEngine;
+use mux_raft::testing::restore_alone;
 use std::path::PathBuf;
 
 /// Restores a backup into the data directory from which replica 1 starts a new cluster.
@@ -13,14 +16,12 @@ pub(crate) fn restore(cluster: &mut Cluster, backup: PathBuf, void_open: bool) -
     config.cluster_id = [0xee; 32];
     config.data_dir = config.data_dir.with_extension("restored");
     let plan = RestorePlan {
-        backup,
         data_dir: config.data_dir.clone(),
         cluster_id: config.cluster_id,
         replica: 1,
         address: config.listen.to_string(),
-        void_open,
     };
-    restore_new_cluster(&plan).unwrap()
+    restore_alone(&backup, &plan, (&SledEngine::opener(), &DiskArchives), void_open)
 }
 
 /// The restored vote must not have an earlier term than the last entry, or the replica would stop at its first

@@ -6,6 +6,7 @@
 //! * `faults`: the faults around the disaster, and the gaps that they may cause.
 //! * `operator`: backups and restores. `old_cluster`: what the lost cluster had, and the return of its majority.
 //! * `rollback`: volumes from a snapshot, before the replicas are lost. `outage`: replicas that return after all expiries.
+//! * `restart`: a restart of everything, after which the cluster must serve by itself.
 //! * `internal`: the applications that pay each other.
 //! * `audit`: the end of a run, which collects the records for [`crate::check::disaster`].
 
@@ -15,6 +16,7 @@ mod internal;
 mod old_cluster;
 mod operator;
 mod outage;
+mod restart;
 mod rollback;
 mod shop;
 mod subscriber;
@@ -258,12 +260,16 @@ impl Disaster {
         let mut share = self.rng.random_range(0.3..1.0);
         for _ in 0..self.rng.random_range(1..=2) {
             self.run_with_faults(time.mul_f64(share))?;
+            if Self::restarts_everything(self.config.seed) {
+                self.await_fencing()?;
+                self.restart_everything()?;
+            }
             if Self::rolls_back(self.config.seed) {
                 self.await_fencing()?;
                 self.roll_back(time.mul_f64(share))?;
             }
             self.lose_all_replicas()?;
-            let backup = self.choose_backup();
+            let backup = self.choose_backup()?;
             self.restore(backup)?;
             // Short times matter most, because the restored cluster is then still reconciling.
             share = self.rng.random::<f64>().powi(2) / 2.0;

@@ -35,7 +35,9 @@ impl Cluster {
     /// Returns whether `muxcli books check` finds no difference since a backup, and the journals cover that time. The
     /// paying nodes need not be readable.
     pub async fn books_agree_since(&self, backup: &Path) -> bool {
-        let since = mux_raft::backup::inspect(backup).ok().and_then(|summary| {
+        let outline =
+            std::fs::File::open(backup).ok().and_then(|file| mux_raft::backup::verify(backup, file).ok());
+        let since = outline.and_then(|summary| {
             (OffsetDateTime::UNIX_EPOCH + Duration::from_millis(summary.header.log_time_ms))
                 .format(&Rfc3339)
                 .ok()
@@ -51,7 +53,7 @@ impl Cluster {
         check.done() || (report["result"] == "incomplete" && has_receipts)
     }
 
-    /// Runs `muxd restore` with a current recovery file, and with `--dir` unless it is a dry run. If an old replica is
+    /// Runs `muxd restore` with a current recovery file, with `backup` unless that is empty, and with `--dir` unless it is a dry run. If an old replica is
     /// still running, the new ones get other ports.
     ///
     /// # Errors
@@ -65,6 +67,7 @@ impl Cluster {
         let [file_text, dir_text, backup] =
             [file.as_path(), &dir, backup].map(|path| path.to_string_lossy().into_owned());
         let mut arguments = vec!["restore".into(), backup, "--recovery-file".into(), file_text];
+        arguments.retain(|argument| !argument.is_empty());
         arguments.extend(flags.iter().map(ToString::to_string));
         if !flags.contains(&"--dry-run") {
             arguments.push(format!("--dir={dir_text}"));
@@ -234,8 +237,8 @@ impl Cluster {
             arguments.insert(0, format!("--wall-offset-ms={offset_ms}"));
         }
         let restored = self.muxd(&arguments).await?;
-        if !restored.done() {
-            return Err(ClusterError::Refused(restored.err));
+        if restored.code != Some(if restored.out.contains("GAP ") { 3 } else { 0 }) {
+            return Err(ClusterError::Refused(format!("{restored:?}")));
         }
         self.restart_replica(0)?;
         Ok(restored.out)

@@ -356,9 +356,10 @@ async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_sign
     world.step("a backup from after the upgrade needs no confirmation");
     kill_all(&mut world).await;
     world.cluster.upgrade_replica(0, None).unwrap();
+    let key = world.backup_key();
     let signed = wait_until("a backup has bob's signed terms", || async {
         let backup = world.cluster.save_backup(&format!("signed-{}", rand::random::<u64>())).await.ok()?;
-        inspect(&backup).unwrap().state.definition().joins.contains_key(&node).then_some(backup)
+        inspect(&backup, Some(&key)).unwrap().state.definition().joins.contains_key(&node).then_some(backup)
     })
     .await;
     kill_all(&mut world).await;
@@ -377,7 +378,7 @@ async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_sign
     world.cluster.start_restored().unwrap();
     let before =
         wait_until("the new cluster runs", || async { world.cluster.save_backup("restored.bak").await.ok() });
-    assert!(inspect(&before.await).unwrap().state.definition().checked_paths.contains(&node));
+    assert!(inspect(&before.await, Some(&key)).unwrap().state.definition().checked_paths.contains(&node));
     add_bob(&world).await;
     world.cluster.wait_ready(SOON).await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! Loses every replica, and recovers the payments after the backup from the proxies' journals.
 
+mod comeback;
 mod decisions;
 mod rollback;
 mod takeover;

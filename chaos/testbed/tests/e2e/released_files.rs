@@ -75,7 +75,7 @@ fn write_config(files: &Path, dir: &Path) -> PathBuf {
     fs::write(dir.join("replica-1/seed"), fs::read(files.join("seed")).unwrap()).unwrap();
     let config = dir.join("replica-1/muxd.toml");
     let mut text = fs::read_to_string(&config).unwrap();
-    let state = mux_raft::backup::inspect(&files.join("mux.backup")).unwrap().state;
+    let state = mux_raft::backup::inspect(&files.join("mux.backup"), None).unwrap().state;
     for (port, front) in state.front_nodes().enumerate() {
         text += &format!(
             r#"

@@ -289,7 +289,7 @@ async fn save_under_way(world: &TestCluster) -> (PathBuf, Vec<PaymentRecord>, Ba
         let before = world.ledger.snapshot();
         let backup = world.cluster.dir().join(format!("backup-{attempt}"));
         world.cli(0, &["backup", "save", path(&backup)]).await;
-        let summary = inspect(&backup).unwrap();
+        let summary = inspect(&backup, Some(&world.backup_key())).unwrap();
         if unresolved(&summary.state) > 0 {
             return (backup, before, summary);
         }

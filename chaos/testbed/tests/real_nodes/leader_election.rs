@@ -60,6 +60,29 @@ async fn fail_over(network: &mut Network, standby: &mut Lnd) {
     network.wait_ready().await;
 }
 
+scenario!([lnd_0_22_postgres]: a_restarted_cluster_serves_although_the_new_leaders_proxy_never_had_a_head);
+async fn a_restarted_cluster_serves_although_the_new_leaders_proxy_never_had_a_head(backend: Backend) {
+    let dir = tempfile::tempdir().unwrap();
+    let (_etcd, flags) = start_etcd(dir.path());
+    let flags: Vec<_> = flags.split(' ').collect();
+    let network = Network::without_channels(backend, (&["payer"], PAYER), (&["alice"], &flags)).await;
+    let mut network = Box::pin(Payouts::with_one_channel(network)).await.network;
+    let mut standby = Box::pin(add_standby(&mut network)).await;
+    let held = HoldInvoice::accepted(&network, Payee::Cluster, 0, 1).await;
+    network.cluster.kill_replicas().await.unwrap();
+    network.fronts[0].stop().await;
+    network.proxies[0].kill_all().await.unwrap();
+    standby.wait_state(WalletState::ServerActive).await;
+    network.proxies[0].restart().await.unwrap();
+    std::mem::swap(&mut network.fronts[0], &mut standby);
+    network.cluster.start_replicas().unwrap();
+    network.wait_channels().await;
+    network.wait_ready().await;
+    held.settle(&network).await;
+    assert_collected(&network, &[(0, &held)]).await;
+    network.end().await;
+}
+
 scenario!([lnd_0_22_postgres]: no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby);
 async fn no_payment_is_lost_or_doubled_when_lnd_fails_over_to_its_standby(backend: Backend) {
     let dir = tempfile::tempdir().unwrap();

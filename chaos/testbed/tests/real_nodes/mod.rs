@@ -10,6 +10,7 @@ mod big_node;
 mod chain;
 mod circuitbreaker;
 mod cln_node;
+mod comeback;
 mod differential;
 mod disaster;
 mod discounts;

@@ -19,8 +19,8 @@ spec:
         - name: mux-proxy
           restartPolicy: Always
           image: registry.example/mux:0.11.0
-          args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
-                 --standby, peer, --livez-listen, "0.0.0.0:9103"]
+          args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=[::]:9102",
+                 --standby, peer, --livez-listen, "[::]:9103"]
           env: &env
             - {name: STATE_DIRECTORY, value: /var/lib/mux-proxy}
           ports:
@@ -54,8 +54,8 @@ spec:
         - name: mux-proxy-2
           restartPolicy: Always
           image: registry.example/mux:0.11.0
-          args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
-                 --standby, peer, --livez-listen, "0.0.0.0:9104"]
+          args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=[::]:9102",
+                 --standby, peer, --livez-listen, "[::]:9104"]
           env: *env
           livenessProbe:
             httpGet: {path: /livez, port: 9104}

@@ -73,7 +73,7 @@ cluster:
   network: {{ required "cluster.network is required: set it to the Bitcoin network of your LND nodes, such as mainnet" .Values.cluster.network }}
   seed_file: /etc/mux/cluster/seed
 raft:
-  listen: 0.0.0.0:7401
+  listen: "[::]:7401"
   data_dir: /var/lib/mux/data
 {{- if .Values.certManager.enabled }}
   tls_ca: {{ include "mux.authorities" . }}
@@ -83,7 +83,7 @@ raft:
   tls_ca: /etc/mux/cluster/ca.pem
 {{- end }}
 api:
-  listen: 0.0.0.0:10009
+  listen: "[::]:10009"
 {{- if .Values.certManager.enabled }}
   tls_cert: /etc/mux/api/tls.crt
   tls_key: /etc/mux/api/tls.key
@@ -92,7 +92,7 @@ api:
   tls_key: /etc/mux/cluster/api.key
 {{- end }}
 metrics:
-  listen: 0.0.0.0:9101
+  listen: "[::]:9101"
 monitoring:
   min_receivable_sat: {{ toJson .Values.monitoring.minReceivableSat }}
 {{- if .Values.security.clientCertificateSecret }}

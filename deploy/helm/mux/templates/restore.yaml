@@ -2,7 +2,10 @@
 {{- /* The pod of a restore, or else of a dry run. */}}
 {{- define "mux.restore.pod" -}}
 {{- $name := include "mux.fullname" . }}
-{{- $real := .Values.restore.enabled -}}
+{{- $real := .Values.restore.enabled }}
+{{- $backup := .Values.backup }}
+{{- $hasRepository := or $backup.enabled $backup.persistence.existingClaim (not (hasPrefix "/" $backup.repository)) }}
+{{- $fetches := and $hasRepository (not .Values.restore.fromClaim) (ne .Values.restore.snapshot "none") -}}
 metadata:
   labels:
     {{- include "mux.podLabels" (list . "restore") | nindent 4 }}
@@ -12,13 +15,13 @@ spec:
   # A seed command may need the replicas' identity.
   serviceAccountName: {{ include "mux.serviceAccount" . }}
   automountServiceAccountToken: {{ .Values.serviceAccount.automountToken }}
-  {{- if or .Values.extraInitContainers (not .Values.restore.fromClaim) }}
+  {{- if or .Values.extraInitContainers $fetches }}
   initContainers:
   {{- end }}
     {{- with .Values.extraInitContainers }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-    {{- if not .Values.restore.fromClaim }}
+    {{- if $fetches }}
     - name: fetch
       command: [restic]
       # A backup Job that was lost while it pruned the repository has left an exclusive lock.
@@ -43,12 +46,14 @@ spec:
         {{- range $alias, $directory := .Values.restore.journals }}
         - {{ printf "--journal=%s=%s" $alias $directory | quote }}
         {{- end }}
-        - /work/{{ ternary "work/mux.backup" "last.backup" (empty .Values.restore.fromClaim) }}
-      env:
-        {{- if not $real }}
-        - name: TMPDIR
-          value: /var/lib/mux
+        {{- if .Values.restore.fromClaim }}
+        - /work/last.backup
+        {{- else if $fetches }}
+        - /work/work/mux.backup
         {{- end }}
+      env:
+        - name: TMPDIR
+          value: {{ ternary "/work" "/var/lib/mux" $real }}
         {{- if .Values.restore.identitySecret }}
         - name: MUXD_BACKUP_IDENTITY
           value: /etc/mux/identity/identity.txt
@@ -102,8 +107,11 @@ spec:
     - name: work
       persistentVolumeClaim:
         claimName: {{ .Values.restore.fromClaim }}
-    {{- else }}
+    {{- else if $fetches }}
     {{- include "mux.restic.volumes" . | nindent 4 }}
+    {{- else }}
+    - name: work
+      emptyDir: {}
     {{- end }}
     {{- include "mux.replica.volumes" . | nindent 4 }}
 {{- end }}
@@ -127,6 +135,11 @@ metadata:
   {{- include "mux.metadata" (list . (print $name "-restore")) | nindent 2 }}
 spec:
   backoffLimit: 2
+  # Such a restore is complete, but has gaps.
+  podFailurePolicy:
+    rules:
+      - action: FailJob
+        onExitCodes: {containerName: restore, operator: In, values: [3]}
   template:
     {{- include "mux.restore.pod" . | nindent 4 }}
 {{- else if .Values.restore.dryRun }}

@@ -112,17 +112,12 @@ pub(super) fn record_backup_stored(at_ms: u64) {
 
 fn begin(context: &Context) -> BackupFrames {
     let config = &context.config;
-    let label = BackupLabel {
-        cluster_name: config.cluster_name.clone(),
-        network: config.network.name().into(),
-        node_pubkey: context.keys.node_pubkey().to_string(),
-        version: env!("CARGO_PKG_VERSION").into(),
-    };
+    let label = BackupLabel::new(&config.cluster_name, config.network.name(), &context.keys.node_pubkey());
     let replica = context.consensus.status().borrow().id;
     let now_ms = context.wiring.clock.wall_ms();
     let frames = BackupFrames::of(context.consensus.state(), config.cluster_id, label, replica, now_ms);
     tracing::info!(index = frames.header().at.index, "saving a backup");
-    frames
+    if frames.needs_seal() { frames.sealed(&context.keys.journal().for_backups()) } else { frames }
 }
 
 pub(super) async fn accept_restoration(

@@ -64,7 +64,7 @@ pub(super) async fn drain(
         return Err(ApiError::Invalid(format!("the drain timeout must be {least} to {most} seconds")).into());
     }
     let me = context.consensus.status().borrow().id;
-    let warnings = match context.consensus.members().await {
+    let warnings = match context.consensus.reserve_drain().await {
         Ok(members) => judge_drain(&members, me, request.force).map_err(ApiError::from)?,
         Err(error) if request.force => {
             vec![format!(

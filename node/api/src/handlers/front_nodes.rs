@@ -68,7 +68,7 @@ pub(super) async fn add_front_node(
     let node = pubkey(&request.pub_key)?;
     let access = access(&request, macaroon_path(&request)?)?;
     let cltv_delta = cltv_delta(context, request.cltv_delta)?;
-    context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    await_state(context, &node).await?;
     let policy = policy(context, node, &request, cltv_delta);
     let (known, own) =
         context.read_cluster(|state| (state.front_node(&node).is_some(), configured(context, state, &node)));
@@ -142,15 +142,29 @@ pub(super) async fn remove_front_node(
         );
         return Err(ApiError::Precondition(why).into());
     }
-    if !request.force {
-        context.read_cluster(|state| Dependents::of(state, context.scope(), &node)).check_removal()?;
-    }
-    let command = Command::RemoveFrontNode { node, force: request.force };
+    let command = context.read_cluster(|state| {
+        if !request.force {
+            Dependents::of(state, context.scope(), &node).check_removal()?;
+        }
+        Ok::<_, ApiError>(state.unless_changed(Command::RemoveFrontNode { node, force: request.force }))
+    })?;
     context.submit(command, fresh_request(), deadline).await?;
     let open =
         context.read_cluster(|state| state.invoice_counts().get(&InvoiceState::Open).copied().unwrap_or(0));
     tracing::info!(front_node = %node.short(), force = request.force, unresolved, open_invoices = open, "front node removed");
     Ok(Response::new(proto::RemoveFrontNodeResponse { open_invoices: open }))
+}
+
+/// Waits for the current state. A cluster that waits for its proxies may need this very node's new settings to reach one.
+async fn await_state(context: &Context, node: &NodePubkey) -> Result<(), ApiError> {
+    let consensus = &context.consensus;
+    if consensus.state().suspension().get().is_comparing() {
+        consensus.unconfirmed_read_barrier().await?;
+        if context.read_cluster(|state| state.front_node(node).is_some()) {
+            return Ok(());
+        }
+    }
+    Ok(consensus.read_barrier().await.map(drop)?)
 }
 
 /// Returns the node's block in the configuration, unless the Raft log takes precedence.
@@ -289,12 +303,19 @@ async fn check(
     let NodeWiring { lnd, met, .. } = &context.wiring;
     // A node of the cluster must still get a new certificate or macaroon.
     let is_new = context.read_cluster(|state| state.front_node(&config.node).is_none());
-    let dialer = lnd::Dialer::new(config, context.config.network.name(), Arc::clone(lnd), met.clone());
+    let dialer =
+        lnd::Dialer::new(config.clone(), context.config.network.name(), Arc::clone(lnd), met.clone());
     let checked = async {
         let connected = dialer.connect().await;
         let (client, info) = connected.map_err(|error| with_address_hints(error.to_string(), access))?;
         if is_new {
             lnd::NodeRelease::of(&info.version).check().map_err(|error| format!("{error:#}"))?;
+        }
+        if let Some(links) = context.running_links.get()
+            && let Err(error) = Box::pin(links.compare_with(&config)).await
+            && is_new
+        {
+            return Err(format!("{error:#}"));
         }
         let Some(payments) = paying.map(|macaroon| client.payments(macaroon)) else { return Ok(()) };
         match payments.track(&PaymentHash([0; 32])).await.err().filter(lnd::is_refusal) {

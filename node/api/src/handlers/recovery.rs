@@ -65,10 +65,15 @@ impl RecoveryService for RecoveryApi {
             Status::invalid_argument(format!("issuers must have at most {REPLICAS_MAX} elements of 16 bytes"))
         })?;
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
-        let (is_current, is_awaited) = context
-            .read_cluster(|state| (state.has_current_issuers(&replicas), state.is_recovery_file_outdated()));
-        if is_current && is_awaited {
-            let command = Command::Recovery(RecoveryCommand::NoteRecoveryFile(replicas));
+        let (is_current, command) = context.read_cluster(|state| {
+            let has_key =
+                request.get_ref().credential_key.is_none_or(|key| key >= state.credential_key().number);
+            let is_current = has_key && state.has_current_issuers(&replicas);
+            let command =
+                state.unless_changed(Command::Recovery(RecoveryCommand::NoteRecoveryFile(replicas)));
+            (is_current, (is_current && state.is_recovery_file_outdated()).then_some(command))
+        });
+        if let Some(command) = command {
             context.submit(command, None, deadline(request.metadata())).await?;
         }
         Ok(Response::new(ConfirmRecoveryFileResponse { is_current }))

@@ -31,6 +31,8 @@ pub(super) async fn want_members(
     let own = context.consensus.status().borrow().id;
     let list = list(context).await?;
     let mut to_remove = list.unwanted(&names);
+    // A member may have been added meanwhile.
+    to_remove.retain(|id| !keep_others || list.retired.contains(id));
     // Remove this replica last, so that it can finish the call.
     to_remove.sort_by_key(|id| *id == own);
     let mut removed = Vec::new();

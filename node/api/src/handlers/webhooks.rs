@@ -100,20 +100,23 @@ impl WebhookService for Webhooks {
             Some(url) => context.validate_url(&url).await.map(|(url, warnings)| (Some(url), warnings))?,
             None => (None, Vec::new()),
         };
-        let FoundWebhook { webhook: current, payments: deliveries, .. } = context.current(id).await?;
+        let FoundWebhook { webhook: found, payments: deliveries, .. } = context.current(id).await?;
         let switch =
             |enabled| Command::Application(Box::new(ApplicationCommand::SetWebhookPayments { id, enabled }));
         // The feature level can forbid this step, so it comes first. Discarding events is final, so it comes last.
         if payments == Some(true) && deliveries.is_none() {
             context.submit(switch(true), fresh_request(), deadline).await?;
         }
-        let command = Command::PutWebhook {
-            id: Some(id),
-            url: url.unwrap_or(current.url),
-            description: description.unwrap_or(current.description),
-            active: paused.map_or(current.active, |paused| !paused),
-        };
-        context.submit(command, None, deadline).await?;
+        let command = context.read_cluster(|state| {
+            let current = state.webhook(id).unwrap_or(&found);
+            state.unless_changed(Command::PutWebhook {
+                id: Some(id),
+                url: url.unwrap_or_else(|| current.url.clone()),
+                description: description.unwrap_or_else(|| current.description.clone()),
+                active: paused.map_or(current.active, |paused| !paused),
+            })
+        });
+        context.submit(command, fresh_request(), deadline).await?;
         if payments == Some(false) && deliveries.is_some() {
             context.submit(switch(false), fresh_request(), deadline).await?;
         }

@@ -2,7 +2,6 @@
 
 use anyhow::ensure;
 use muxd_replica::config::{Config, DataDirOwner};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,7 +22,10 @@ pub(super) fn of_replica(
             || DataDirOwner::of(&config) == DataDirOwner::of(&running);
         ensure!(is_same_owner, "[cluster] names another cluster, network or replica than the data directory");
         for address in [config.raft.listen, config.api.listen, config.metrics.listen] {
-            ensure!(TcpListener::bind((address.ip(), 0)).is_ok(), "cannot listen on {address}");
+            ensure!(
+                mux_raft::network::listen((address.ip(), 0).into(), false).is_ok(),
+                "cannot listen on {address}"
+            );
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use mux_raft::backup::{ReplayLimit, VerifiedBackup};
 use mux_raft::machine::State;
 use muxd_common::input::address::Address;
 use muxd_front_node::join::JoinFile;
-use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::init::{RecoveryFile, RestoredChanges};
 use muxd_server::restore::{FileCheck, JournalCopy, RecoveryOptions, RestoreReport, RestoreRequest};
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Exit code of a restore from a recovery file, or of a dry run, that has gaps. Also that of a dry run with an outdated file.
+/// Exit code of a restore that has gaps. Also that of a dry run with an outdated file.
 const EXIT_GAPS: u8 = 3;
 
 #[derive(Debug, Args)]
@@ -73,9 +73,9 @@ pub(super) struct RestoreArgs {
     unless_running: bool,
     #[arg(long, hide = true)]
     print_config: bool,
-    /// Backup file created by `muxcli backup save`.
+    /// Backup file created by `muxcli backup save`. Default: the newest one that a proxy keeps, which needs its space in TMPDIR.
     #[arg(value_name = "BACKUP")]
-    backup: PathBuf,
+    backup: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -100,15 +100,11 @@ fn parse_time(text: &str) -> anyhow::Result<u64> {
 
 pub(super) fn save_recovery_file(args: &RecoveryFileArgs) -> anyhow::Result<()> {
     let (file, replicas) = write_recovery_file(args.dir.as_deref(), &args.config, &args.save_to)?;
-    match confirm_recovery_file(
-        args.dir.as_deref(),
-        args.config.first().map(PathBuf::as_path),
-        &file.issuers(),
-    ) {
+    match confirm_recovery_file(args.dir.as_deref(), args.config.first().map(PathBuf::as_path), &file) {
         Ok(true) => {}
-        Ok(false) => warn(
-            "the cluster has newer TLS keys than this file: use the directory in which they were replaced",
-        ),
+        Ok(false) => {
+            warn("the cluster has newer keys than this file: use the directory in which they were replaced")
+        }
         Err(failure) => {
             warn(format_args!("the cluster could not confirm that this file has its current keys: {failure}"))
         }
@@ -123,8 +119,8 @@ pub(super) fn run(args: &RestoreArgs, overrides: TestOverrides, formats: &dyn Fo
     let printed =
         restore(args, overrides, formats).and_then(|report| print(&report.text).map(|()| report.has_gaps));
     match printed {
-        Ok(true) if args.dry_run || args.recovery_file.is_some() => ExitCode::from(EXIT_GAPS),
-        Ok(_) => ExitCode::SUCCESS,
+        Ok(true) => ExitCode::from(EXIT_GAPS),
+        Ok(false) => ExitCode::SUCCESS,
         Err(why) => usage_error(&format!("{why:#}")),
     }
 }
@@ -134,24 +130,51 @@ fn restore(
     overrides: TestOverrides,
     formats: &dyn Formats,
 ) -> anyhow::Result<RestoreReport> {
-    let work = || match (&args.dir, &args.recovery_file) {
-        _ if args.dry_run => WorkDirectory::temporary().map(Some),
-        (Some(dir), _) => WorkDirectory::at(dir).map(Some),
-        (None, Some(_)) => {
-            bail!("pass --dir with an empty directory for the new cluster's files, or --dry-run")
-        }
-        (None, None) => Ok(None),
-    };
+    let work = || work_directory(args);
     let mut first_work = Some(work()?);
     let file = args.recovery_file.as_ref().map(|path| RecoveryFile::read(path).map(|file| (file, path)));
     let file = file.transpose().map_err(anyhow::Error::msg)?;
     let joins: Vec<_> = args.join.iter().map(|path| JoinFile::read(path)).collect::<Result<_, _>>()?;
-    let source = BackupFile { path: &args.backup, identity: args.identity.as_deref(), formats };
-    let backup = VerifiedBackup::new(&source).map_err(anyhow::Error::msg)?;
-    let Some((file, path)) = file else {
-        let configs = Vec::from_iter(args.config.clone());
-        return restore_into(args, overrides, (&backup, None), (first_work.flatten(), &configs, None));
+    let copies: Vec<Box<dyn JournalCopy>> =
+        args.journal.iter().map(|copy| Box::new(copy.clone()) as _).collect();
+    let restorer = Restorer { args, overrides, copies };
+    let given = Vec::from_iter(args.config.clone());
+    let (seed, seed_source) = if let Some((file, path)) = &file {
+        (file.seed().map_err(anyhow::Error::msg)?, format!("in {}", path.display()))
+    } else {
+        let (replicas, security) = load_all(&given, &args.overrides)?;
+        (security.seed(&replicas[0].1).map_err(anyhow::Error::msg)?, security.seed_source(&replicas[0].1))
     };
+    let keys = Arc::new(ClusterKeys::derive(&seed));
+    let (seed, key) = ((&keys, seed_source.as_str()), keys.journal().for_backups());
+
+    let (path, _temporary) = match &args.backup {
+        Some(path) => (path.clone(), None),
+        None => {
+            let temporary = WorkDirectory::temporary()?;
+            let changes = RestoredChanges { joins: joins.clone(), ..Default::default() };
+            let configs = match &file {
+                Some((file, _)) => {
+                    file.unpack(&temporary.path, &changes).map_err(anyhow::Error::msg)?.configs
+                }
+                None => given.clone(),
+            };
+            let save =
+                |request: &RestoreRequest<'_>| request.save_base(&temporary.path).map_err(anyhow::Error::msg);
+            (restorer.with_request((&configs, seed), (None, None), save)?, Some(temporary))
+        }
+    };
+    let source = BackupFile { path: &path, identity: args.identity.as_deref(), formats };
+    let backup = VerifiedBackup::new(&source, Some(&key)).map_err(anyhow::Error::msg)?;
+    let restore_into = |configs: &[PathBuf],
+                        mut work: Option<WorkDirectory>,
+                        check_files: Option<FileCheck<'_>>| {
+        let report = restorer
+            .with_request((configs, seed), (work.as_ref(), check_files), |request| request.run(&backup))?;
+        work.iter_mut().for_each(|work| work.is_kept = !args.dry_run);
+        Ok(report)
+    };
+    let Some((file, _)) = file else { return restore_into(&given, first_work.flatten(), None) };
     let compare = |state: &State| file.compare_with(state).map_err(anyhow::Error::msg);
     let known = Mutex::new(compare(&backup.summary.state)?);
     let latest = || known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -167,71 +190,72 @@ fn restore(
             compare(state).into_iter().for_each(|found| *latest() = found);
             latest().0 == changes.last_known
         };
-        let seed = (file.seed().map_err(anyhow::Error::msg)?, format!("in {}", path.display()));
-        let result = restore_into(
-            args,
-            overrides,
-            (&backup, Some(&check_files)),
-            (Some(work), &unpacked.configs, Some(seed)),
-        );
+        let result = restore_into(&unpacked.configs, Some(work), Some(&check_files));
         let (last_known, outdated) = latest().clone();
         if result.is_ok() || last_known == changes.last_known || !is_first {
             unpacked.warnings.iter().for_each(warn);
             let mut report = result?;
-            report.text.insert_str(
-                0,
-                &outdated.iter().map(|why| format!("WARNING: {why}.\n\n")).collect::<String>(),
-            );
+            let warnings: String = outdated.iter().map(|why| format!("WARNING: {why}.\n\n")).collect();
+            report.text.insert_str(0, &warnings);
             report.has_gaps |= args.dry_run && !outdated.is_empty();
             return Ok(report);
         }
     }
 }
 
-/// Restores into the data directories of `configs`. `seed` comes with a description of its source.
-fn restore_into(
-    args: &RestoreArgs,
-    overrides: TestOverrides,
-    (backup, check_files): (&VerifiedBackup<'_>, Option<FileCheck<'_>>),
-    (mut work, configs, seed): (Option<WorkDirectory>, &[PathBuf], Option<(ClusterSeed, String)>),
-) -> anyhow::Result<RestoreReport> {
-    let (mut replicas, security) = load_all(configs, &args.overrides)?;
-    let (seed, seed_source) = match seed {
-        Some(seed) => seed,
-        None => {
-            (security.seed(&replicas[0].1).map_err(anyhow::Error::msg)?, security.seed_source(&replicas[0].1))
+fn work_directory(args: &RestoreArgs) -> anyhow::Result<Option<WorkDirectory>> {
+    match (&args.dir, &args.recovery_file) {
+        _ if args.dry_run => WorkDirectory::temporary().map(Some),
+        (Some(dir), _) => WorkDirectory::at(dir).map(Some),
+        (None, Some(_)) => {
+            bail!("pass --dir with an empty directory for the new cluster's files, or --dry-run")
         }
-    };
-    // Delivered keys and renewed certificates are in the replica's own data directory.
-    let keyring = replicas[0].1.keyring(Arc::new(ClusterKeys::derive(&seed)));
-    if let Some(work) = work.as_ref().filter(|_| args.dry_run) {
-        replicas.truncate(1);
-        replicas[0].1 = replicas[0].1.clone().with_renewed_certificates();
-        replicas[0].1.raft.data_dir = work.path.join("dry-run");
+        (None, None) => Ok(None),
     }
-    let copies: Vec<Box<dyn JournalCopy>> =
-        args.journal.iter().map(|copy| Box::new(copy.clone()) as _).collect();
-    let replay = ReplayLimit {
-        index: if args.no_replay { 0 } else { u64::MAX },
-        date_ms: args.replay_until.unwrap_or(u64::MAX),
-    };
-    let request = RestoreRequest {
-        replicas: &replicas,
-        security: &security,
-        keyring,
-        seed_source: &seed_source,
-        backup,
-        check_files,
-        copies: &copies,
-        options: RecoveryOptions {
-            void_open: args.void_open,
-            replay,
-            is_dry_run: args.dry_run,
-            refuses_running_cluster: (args.unless_running || args.recovery_file.is_some()) && !args.dry_run,
-        },
-        overrides,
-    };
-    let report = request.run()?;
-    work.iter_mut().for_each(|work| work.is_kept = !args.dry_run);
-    Ok(report)
+}
+
+struct Restorer<'a> {
+    args: &'a RestoreArgs,
+    overrides: TestOverrides,
+    copies: Vec<Box<dyn JournalCopy>>,
+}
+
+impl Restorer<'_> {
+    /// Calls `run` with the request for the replicas of `configs`. The seed's keys come with a description of its source.
+    fn with_request<T>(
+        &self,
+        (configs, (keys, seed_source)): (&[PathBuf], (&Arc<ClusterKeys>, &str)),
+        (work, check_files): (Option<&WorkDirectory>, Option<FileCheck<'_>>),
+        run: impl FnOnce(&RestoreRequest<'_>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let args = self.args;
+        let (mut replicas, security) = load_all(configs, &args.overrides)?;
+        // Delivered keys and renewed certificates are in the replica's own data directory.
+        let keyring = replicas[0].1.keyring(Arc::clone(keys));
+        if args.dry_run {
+            replicas.truncate(1);
+            replicas[0].1 = replicas[0].1.clone().with_renewed_certificates();
+            work.iter().for_each(|work| replicas[0].1.raft.data_dir = work.path.join("dry-run"));
+        }
+        let replay = ReplayLimit {
+            index: if args.no_replay { 0 } else { u64::MAX },
+            date_ms: args.replay_until.unwrap_or(u64::MAX),
+        };
+        run(&RestoreRequest {
+            replicas: &replicas,
+            security: &security,
+            keyring,
+            seed_source,
+            check_files,
+            copies: &self.copies,
+            options: RecoveryOptions {
+                void_open: args.void_open,
+                replay,
+                is_dry_run: args.dry_run,
+                refuses_running_cluster: (args.unless_running || args.recovery_file.is_some())
+                    && !args.dry_run,
+            },
+            overrides: self.overrides,
+        })
+    }
 }

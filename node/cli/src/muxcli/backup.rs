@@ -14,7 +14,7 @@ use crate::formats::{Formats, Recipients};
 use mux_proto::mux::v1::{
     AcceptRestorationRequest, ConfirmBackupRequest, GetStatusRequest, SaveBackupRequest,
 };
-use mux_raft::backup::{self, BackupSummary};
+use mux_raft::backup::{self, BackupError, BackupOutline, BackupSource};
 use mux_raft::machine::model::InvoiceState;
 use muxd_api::handlers::UNCONFIRMED_BACKUP;
 use muxd_common::time::format_ms;
@@ -56,10 +56,10 @@ pub(super) async fn run(
                 // The backup is saved, so a failure to report it does not fail the command.
                 None => drop(confirm(&client, confirmation(&summary)).await),
             }
-            Ok(show(&summary, as_json))
+            show(&summary, file, as_json)
         }
         BackupCommand::Inspect { file, identity, receipt: None } => {
-            Ok(show(&inspect(file, identity.as_deref(), formats)?, as_json))
+            show(&inspect(file, identity.as_deref(), formats)?, file, as_json)
         }
         BackupCommand::Inspect { file, identity, receipt: Some(receipt) } => {
             let Receipt { sha256, bytes, mut backup } = Receipt::check(receipt, file)?;
@@ -69,7 +69,7 @@ pub(super) async fn run(
             } else {
                 let summary = inspect(file, identity.as_deref(), formats)?;
                 backup = confirmation(&summary);
-                show(&summary, as_json)
+                show(&summary, file, as_json)?
             };
             confirm(&Client::connect(target).await?, backup).await?;
             Ok(text)
@@ -103,7 +103,7 @@ impl FinalBackup {
     }
 }
 
-fn confirmation(BackupSummary { header, .. }: &BackupSummary) -> ConfirmBackupRequest {
+fn confirmation(BackupOutline { header, .. }: &BackupOutline) -> ConfirmBackupRequest {
     ConfirmBackupRequest { log_time_ms: header.log_time_ms, cluster_id: header.cluster_id.to_vec().into() }
 }
 
@@ -118,7 +118,7 @@ async fn save(
     request: tonic::Request<SaveBackupRequest>,
     file: &Path,
     recipients: Option<&dyn Recipients>,
-) -> Result<BackupSummary, Failure> {
+) -> Result<BackupOutline, Failure> {
     if file.exists() {
         return Err(Failure::Refused(format!("{} already exists: choose another file name", file.display())));
     }
@@ -139,24 +139,24 @@ async fn write(
     request: tonic::Request<SaveBackupRequest>,
     path: &Path,
     recipients: Option<&dyn Recipients>,
-) -> Result<BackupSummary, Failure> {
+) -> Result<BackupOutline, Failure> {
     let failed = |error| local(path, &error);
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(path).map_err(failed)?;
     let Some(recipients) = recipients else {
         download(client, request, |data| file.write_all(data).map_err(failed)).await?;
         file.sync_all().map_err(failed)?;
-        return inspect_plain(path);
+        return verify(&path.to_owned());
     };
     // The file cannot be read back without a private key, so verify the backup before it is encrypted.
-    let mut verifier = StreamVerifier::start().map_err(failed)?;
+    let mut verifier = StreamVerifier::start(path).map_err(failed)?;
     let mut encrypted = recipients.encrypt(file).map_err(failed)?;
     download(client, request, |data| {
         verifier.write_all(data).and_then(|()| encrypted.write_all(data)).map_err(failed)
     })
     .await?;
     encrypted.finish().and_then(|file| file.sync_all()).map_err(failed)?;
-    verifier.finish(path)
+    verifier.finish()
 }
 
 /// Passes each chunk of the backup to `take`. The call has no overall deadline, because a backup can be large.
@@ -172,13 +172,14 @@ async fn download(
     Ok(())
 }
 
-fn inspect_plain(file: &Path) -> Result<BackupSummary, Failure> {
-    backup::inspect(file).map_err(|error| Failure::Refused(error.to_string()))
+fn verify(source: &dyn BackupSource) -> Result<BackupOutline, Failure> {
+    let path = source.path();
+    let file = source.open().map_err(|source| BackupError::Io { path: path.to_owned(), source });
+    file.and_then(|file| backup::verify(path, file)).map_err(|error| Failure::Refused(error.to_string()))
 }
 
-fn inspect(file: &Path, identity: Option<&Path>, formats: &dyn Formats) -> Result<BackupSummary, Failure> {
-    backup::inspect_source(&BackupFile { path: file, identity, formats })
-        .map_err(|error| Failure::Refused(error.to_string()))
+fn inspect(file: &Path, identity: Option<&Path>, formats: &dyn Formats) -> Result<BackupOutline, Failure> {
+    verify(&BackupFile { path: file, identity, formats })
 }
 
 fn unfinished_path(file: &Path) -> PathBuf {
@@ -191,14 +192,15 @@ fn local(path: &Path, error: &std::io::Error) -> Failure {
     Failure::Refused(format!("{}: {error}", path.display()))
 }
 
-fn show(summary: &BackupSummary, as_json: bool) -> String {
-    if as_json { json(&to_json(summary)) } else { to_text(summary) }
+fn show(summary: &BackupOutline, file: &Path, as_json: bool) -> Result<String, Failure> {
+    let bytes = file.metadata().map_err(|error| local(file, &error))?.len();
+    let records = summary.header.archive.next.saturating_sub(summary.header.archive.first);
+    Ok(render(as_json, &to_json(summary, records, bytes), &to_text(summary, records, bytes)))
 }
 
-fn to_text(summary: &BackupSummary) -> String {
-    let header = &summary.header;
-    let counts = summary.state.invoice_counts();
-    let invoices: u64 = counts.values().sum();
+fn to_text(summary: &BackupOutline, records: u64, bytes: u64) -> String {
+    let (header, counts) = (&summary.header, &summary.invoices);
+    let invoices = counts.values().copied().fold(0, u64::saturating_add);
     let label = &header.label;
     pairs([
         ("Cluster", format!("{} ({})", label.cluster_name, label.network)),
@@ -214,10 +216,10 @@ fn to_text(summary: &BackupSummary) -> String {
         ),
         ("Log time", format_ms(header.log_time_ms)),
         ("Feature level", header.feature_level.to_string()),
-        ("Invoices", format!("{invoices} in memory, {} records in the archive", summary.records)),
+        ("Invoices", format!("{invoices} in memory, {records} records in the archive")),
         ("Open", open_invoices(counts.get(&InvoiceState::Open).copied().unwrap_or(0))),
-        ("Unresolved", format!("{} HTLCs", unresolved(summary))),
-        ("Size", format!("{} bytes, verified", summary.bytes)),
+        ("Unresolved", format!("{} HTLCs", summary.unresolved_htlcs)),
+        ("Size", format!("{bytes} bytes, verified")),
     ])
 }
 
@@ -232,13 +234,12 @@ fn open_invoices(open: u64) -> String {
     }
 }
 
-fn to_json(summary: &BackupSummary) -> Value {
+fn to_json(summary: &BackupOutline, records: u64, bytes: u64) -> Value {
     let header = &summary.header;
     let counts: serde_json::Map<String, Value> = summary
-        .state
-        .invoice_counts()
-        .into_iter()
-        .map(|(state, count)| (format!("{state:?}").to_lowercase(), count.into()))
+        .invoices
+        .iter()
+        .map(|(state, count)| (format!("{state:?}").to_lowercase(), (*count).into()))
         .collect();
     value!({
         "cluster_name": header.label.cluster_name,
@@ -253,16 +254,11 @@ fn to_json(summary: &BackupSummary) -> Value {
         "log_time_ms": header.log_time_ms,
         "feature_level": header.feature_level,
         "state_hash": hex::encode(header.state_hash),
-        "archive_records": summary.records,
+        "archive_records": records,
         "invoices": counts,
-        "unresolved_htlcs": unresolved(summary),
-        "bytes": summary.bytes,
+        "unresolved_htlcs": summary.unresolved_htlcs,
+        "bytes": bytes,
     })
-}
-
-fn unresolved(summary: &BackupSummary) -> usize {
-    let state = &summary.state;
-    state.front_nodes().map(|front| state.unresolved_htlcs(&front.node).count()).sum()
 }
 
 pub(super) async fn accept(client: &mut Client, as_json: bool) -> Result<String, Failure> {

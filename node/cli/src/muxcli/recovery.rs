@@ -9,8 +9,8 @@ use super::output::render;
 use super::sending::confirm;
 use crate::recovery_file::write_recovery_file;
 use mux_proto::mux::v1::{ConfirmRecoveryFileRequest, ResumeClusterRequest};
-use mux_raft::machine::recovery::TlsIssuers;
 use muxd_common::input::shown::line;
+use muxd_replica::init::RecoveryFile;
 use serde_json::json as value;
 use std::path::Path;
 use std::time::Duration;
@@ -44,12 +44,12 @@ pub(super) async fn resume(
     Ok(render(as_json, &value!({ "former_reason": response.former_reason }), &text))
 }
 
-/// Tells the cluster that a recovery file with these issuers was written, and returns whether they are the current ones. Uses
+/// Tells the cluster that a recovery file was written, and returns whether it has the current keys. Uses
 /// the replica of `config`, or else those of the cluster directory. Blocks.
 pub(crate) fn confirm_recovery_file(
     dir: Option<&Path>,
     config: Option<&Path>,
-    issuers: &[TlsIssuers],
+    file: &RecoveryFile,
 ) -> Result<bool, Failure> {
     let target = ConnectionArgs {
         rpc: Vec::new(),
@@ -62,7 +62,7 @@ pub(crate) fn confirm_recovery_file(
     };
     let call = async {
         let mut client = connect_all(dir.unwrap_or_else(|| Path::new(".")), target).await?.swap_remove(0);
-        report_issuers(&mut client, issuers).await
+        report_keys(&mut client, file).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::Refused(error.to_string()))?.block_on(Box::pin(call))
@@ -76,16 +76,20 @@ pub(super) async fn save_recovery_file(
 ) -> Result<String, Failure> {
     let (file, _) = write_recovery_file(Some(dir), &[], to).map_err(Failure::refused)?;
     let to = to.display();
-    if !report_issuers(client, &file.issuers()).await? {
+    if !report_keys(client, &file).await? {
         return Err(Failure::Refused(format!(
-            "the cluster has newer TLS keys than {to}: run `muxd recovery-file` in the directory in which they were replaced"
+            "the cluster has newer keys than {to}: run `muxd recovery-file` in the directory in which they were replaced"
         )));
     }
     Ok(format!("The new recovery file is in {to}. Store it offline, and destroy the old one."))
 }
 
-async fn report_issuers(client: &mut Client, issuers: &[TlsIssuers]) -> Result<bool, Failure> {
-    let request =
-        ConfirmRecoveryFileRequest { issuers: issuers.iter().map(|one| one.0.concat().into()).collect() };
+async fn report_keys(client: &mut Client, file: &RecoveryFile) -> Result<bool, Failure> {
+    let request = ConfirmRecoveryFileRequest {
+        issuers: file.issuers().iter().map(|one| one.0.concat().into()).collect(),
+        credential_key: Some(
+            file.credential_key_number().map_err(|error| Failure::Refused(error.to_string()))?,
+        ),
+    };
     Ok(client.call(CallEffect::Idempotent, request, RecoveryApi::confirm_recovery_file).await?.is_current)
 }

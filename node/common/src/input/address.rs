@@ -103,12 +103,12 @@ impl Address {
     /// a loopback address, otherwise all interfaces.
     #[must_use]
     pub fn listening(&self) -> SocketAddr {
-        // The IPv6 wildcard address also accepts IPv4 connections.
-        let interfaces: IpAddr = match (self.is_loopback(), self.host.starts_with('[')) {
-            (false, true) => Ipv6Addr::UNSPECIFIED.into(),
-            (false, false) => Ipv4Addr::UNSPECIFIED.into(),
-            (true, true) => Ipv6Addr::LOCALHOST.into(),
-            (true, false) => self.host.parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+        // A name may have addresses of either family, and the IPv6 wildcard address accepts both.
+        let interfaces: IpAddr = match (self.is_loopback(), self.host.parse::<Ipv4Addr>()) {
+            (false, Ok(_)) => Ipv4Addr::UNSPECIFIED.into(),
+            (false, Err(_)) => Ipv6Addr::UNSPECIFIED.into(),
+            (true, _) if self.host.starts_with('[') => Ipv6Addr::LOCALHOST.into(),
+            (true, own) => own.unwrap_or(Ipv4Addr::LOCALHOST).into(),
         };
         SocketAddr::from((interfaces, self.port))
     }
@@ -344,7 +344,10 @@ mod tests {
         }
         assert!(["two hosts", "*", "a.*.example"].into_iter().all(|text| host(text).is_err()));
         let listening = |text| Address::parse(text, None).unwrap().listening().to_string();
-        assert_eq!(["a.example:1", "[2001:db8::5]:1"].map(listening), ["0.0.0.0:1", "[::]:1"]);
+        assert_eq!(
+            ["192.0.2.1:1", "a.example:1", "[2001:db8::5]:1"].map(listening),
+            ["0.0.0.0:1", "[::]:1", "[::]:1"]
+        );
         for (text, own) in
             [("localhost:1", "127.0.0.1:1"), ("127.0.0.2:1", "127.0.0.2:1"), ("[::1]:1", "[::1]:1")]
         {

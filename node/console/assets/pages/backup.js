@@ -43,11 +43,10 @@ export function backupPage({ signal }) {
       { class: "card stack" },
       h("p", {}, "A backup has the cluster's records up to now. To restore it, you also need the recovery file."),
       h(
-        "p.verdict.warn",
+        "p",
         {},
-        h("strong", {}, "The file is not encrypted."),
-        " It has every invoice with its payment secret, the outgoing payments and the webhooks' URLs.",
-        " It has no seed and no macaroon.",
+        "From feature level 15 on, only the seed opens the file.",
+        " Below that level, it shows every invoice with its payment secret, the outgoing payments and the webhooks' URLs.",
       ),
       h(
         "p",
@@ -55,7 +54,7 @@ export function backupPage({ signal }) {
         "A download does not count as the last backup, and ends no backup alarm, because the cluster cannot tell whether",
         " you stored it. Schedule ",
         h("code", {}, "muxcli backup save"),
-        " for that. It can also encrypt the file.",
+        " for that.",
       ),
       h("div.actions", {}, h("button.primary", { type: "submit" }, form.isBusy ? "Working…" : "Download")),
       h("p.muted", { role: "status" }, status()),

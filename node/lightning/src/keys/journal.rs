@@ -7,15 +7,16 @@
 use crate::mac::hmac;
 use mux_machine::machine::receipt::JournalRecord;
 use mux_machine::machine::sending::AttemptTag;
-use mux_machine::types::NodePubkey;
+use mux_machine::types::{BackupKey, NodePubkey};
 use mux_proto::mux::proxy::v1::SealedRecord;
 use rand::CryptoRng;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;
 
-/// The versions of a [`JournalRecord`] and of a chunk of the Raft log.
+/// The versions of a [`JournalRecord`], of a chunk of the Raft log, and of a piece of a base.
 const RECORD: u8 = 1;
 const LOG_CHUNK: u8 = 2;
+const BASE_PIECE: u8 = 3;
 
 const HEADER_BYTES: usize = 17;
 
@@ -50,6 +51,29 @@ impl JournalKey {
     #[must_use]
     pub fn open_log(&self, node: &NodePubkey, sealed: &SealedRecord) -> Option<Vec<u8>> {
         self.open_bytes(LOG_CHUNK, node, sealed)
+    }
+
+    /// Encrypts a piece of a base. `time_ms` is the log time of its state.
+    pub fn seal_base(
+        &self,
+        node: &NodePubkey,
+        time_ms: u64,
+        piece: Vec<u8>,
+        rng: &mut impl CryptoRng,
+    ) -> SealedRecord {
+        self.seal_bytes((BASE_PIECE, node, time_ms), piece, rng)
+    }
+
+    /// Decrypts a piece of a base, like [`Self::open`].
+    #[must_use]
+    pub fn open_base(&self, node: &NodePubkey, sealed: &SealedRecord) -> Option<Vec<u8>> {
+        self.open_bytes(BASE_PIECE, node, sealed)
+    }
+
+    /// Returns the key of the backups. Like this one, it depends only on the seed.
+    #[must_use]
+    pub fn for_backups(&self) -> BackupKey {
+        BackupKey(hmac(self.0.as_slice(), &[b"backups"]))
     }
 
     /// Returns a tag by which every cluster with this seed recognizes its payment in a node's records.

@@ -1,4 +1,5 @@
-//! The copy of the cluster's Raft log. It is a second journal, whose records are chunks of committed entries.
+//! The copy of the cluster's Raft log. It is a second journal, whose records are chunks of committed entries, and the
+//! pieces of a *base*: a backup from which those entries lead to the present.
 //!
 //! A restore finds holes by the entries' indexes. The gaps of this journal only show whether something that was meant
 //! to follow its entry, such as an outgoing payment, went ahead without it.
@@ -40,7 +41,11 @@ impl LogCopy {
         request: AppendLogRequest,
         backup_time_ms: u64,
     ) -> Result<JournalStatus, Status> {
-        let AppendLogRequest { entries, cursor, last_index, skipped_until_ms, close_gaps } = request;
+        let AppendLogRequest { entries, cursor, last_index, skipped_until_ms, close_gaps, base_time_ms } =
+            request;
+        if let Some(time_ms) = base_time_ms {
+            self.journal.change(|queue| queue.set_base(time_ms));
+        }
         if skipped_until_ms > 0 {
             self.journal.change(|queue| queue.add_skipped(skipped_until_ms));
         }

@@ -35,6 +35,8 @@ pub(super) struct Manifest {
     /// The Unix time at which the manifest was saved.
     #[prost(uint64, tag = "6")]
     pub(super) saved_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub(super) base_time_ms: u64,
 }
 
 impl Manifest {

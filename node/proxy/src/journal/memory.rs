@@ -21,8 +21,8 @@ pub(super) struct MemoryState {
     is_failing: bool,
     /// Whether a file cannot be replaced, although appends work.
     pub(super) refuses_replace: bool,
-    /// The size of the volume, which holds only these files.
-    pub(super) total_bytes: Option<u64>,
+    /// The size of the volume, and what other files take of it.
+    pub(super) volume_bytes: Option<(u64, u64)>,
     subdirectories: BTreeMap<&'static str, MemoryJournalDisk>,
 }
 
@@ -45,14 +45,30 @@ impl MemoryJournalDisk {
 
     /// Makes each further sync take this much longer.
     pub fn set_sync_delay(&self, delay: Duration) {
-        self.0.lock().stall = delay;
+        self.change_all(&|state| state.stall = delay);
     }
 
     /// Makes the disk behave as if it were full: files can only be read and removed.
     pub fn set_failing(&self, is_failing: bool) {
+        self.change_all(&|state| state.is_failing = is_failing);
+    }
+
+    /// Makes the volume 1 MiB large, and lets other files take nine tenths of it.
+    pub fn set_nearly_full(&self, is_nearly_full: bool) {
+        self.change_all(&|state| {
+            state.volume_bytes = is_nearly_full.then_some((1 << 20, 9 * (1 << 20) / 10))
+        });
+    }
+
+    /// Advances the proxy's wall clock.
+    pub fn advance(&self, time: Duration) {
+        self.change_all(&|state| state.now_ms += time.as_millis() as u64);
+    }
+
+    fn change_all(&self, change: &dyn Fn(&mut MemoryState)) {
         let mut state = self.0.lock();
-        state.is_failing = is_failing;
-        state.subdirectories.values().for_each(|disk| disk.set_failing(is_failing));
+        change(&mut state);
+        state.subdirectories.values().for_each(|disk| disk.change_all(change));
     }
 
     pub(crate) fn subdirectory(&self, name: &'static str) -> Self {
@@ -117,8 +133,8 @@ impl Disk for MemoryJournalDisk {
 
     fn free_and_total_bytes(&self) -> Option<(u64, u64)> {
         let state = self.0.lock();
-        let used = state.files.values().map(|file| file.bytes.len() as u64).sum();
-        state.total_bytes.map(|total| (total.saturating_sub(used), total))
+        let used: u64 = state.files.values().map(|file| file.bytes.len() as u64).sum();
+        state.volume_bytes.map(|(total, others)| (total.saturating_sub(others).saturating_sub(used), total))
     }
 
     fn now_ms(&self) -> u64 {

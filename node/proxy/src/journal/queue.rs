@@ -6,7 +6,7 @@
 use super::disk::Disk;
 use super::gaps::{Gaps, open_gap};
 use super::manifest::{Segment, SegmentIndex};
-use super::retention::Limits;
+use super::retention::{Cover, Limits};
 use super::segment::{RECORD_BYTES_MAX, put_record};
 use super::store::{Batch, BatchOutcome};
 use bytes::Bytes;
@@ -55,7 +55,7 @@ pub(super) struct WriteQueue {
     in_flight: Option<BatchInFlight>,
     gaps: Gaps,
     index: Option<SegmentIndex>,
-    pub(super) backup_time_ms: u64,
+    pub(super) cover: Cover,
     attached_replicas: u32,
     write_error: Option<String>,
     volatile_reason: Option<String>,
@@ -79,7 +79,7 @@ impl WriteQueue {
             in_flight: None,
             gaps: Gaps::with_random_revision(),
             index: None,
-            backup_time_ms: 0,
+            cover: Cover::default(),
             attached_replicas: 0,
             write_error: None,
             volatile_reason: None,
@@ -124,8 +124,8 @@ impl WriteQueue {
             self.next.sync |= request.close_gaps.is_some();
             self.waiters.closes.extend(request.close_gaps);
         }
-        if request.backup_time_ms > self.backup_time_ms {
-            (self.backup_time_ms, self.next.save) = (request.backup_time_ms, true);
+        if request.backup_time_ms > self.cover.backup_ms {
+            (self.cover.backup_ms, self.next.save) = (request.backup_time_ms, true);
         }
         self.wait(release, request.sync);
     }
@@ -193,6 +193,11 @@ impl WriteQueue {
         self.next.has_hole = true;
     }
 
+    /// Records the log time of the newest base, or 0.
+    pub(super) const fn set_base(&mut self, time_ms: u64) {
+        (self.next.base_time_ms, self.next.save) = (Some(time_ms), true);
+    }
+
     /// Refuses all further work. The next batch is the last.
     pub(super) const fn close(&mut self) {
         (self.is_closed, self.next.save) = (true, true);
@@ -220,7 +225,7 @@ impl WriteQueue {
             sync: next.sync || is_tick,
             save: next.save || is_retry,
             gaps: self.gaps.clone(),
-            backup_time_ms: self.backup_time_ms,
+            backup_time_ms: self.cover.backup_ms,
             // Replicas that outlive this process may settle through a proxy that does not use this journal.
             is_idle: self.attached_replicas == 0,
             ..next
@@ -251,7 +256,8 @@ impl WriteQueue {
 
     pub(super) fn finish_batch(&mut self, outcome: BatchOutcome) {
         (self.index, self.volatile_reason) = (outcome.index, outcome.volatile_reason);
-        self.backup_time_ms = self.backup_time_ms.max(outcome.backup_time_ms);
+        self.cover = Cover { backup_ms: self.cover.backup_ms.max(outcome.cover.backup_ms), ..outcome.cover };
+        self.limits = outcome.limits;
         self.was_only_slow &= outcome.error.is_none() && outcome.gaps.is_empty() && !outcome.is_rolled_back;
         self.gaps.extend(outcome.gaps);
         self.must_refuse_cursor |= outcome.is_rolled_back;
@@ -308,13 +314,18 @@ impl WriteQueue {
                 _ => {}
             }
         }
+        let is_short = |covered_ms| self.limits.is_short(&index, &gaps, covered_ms);
         JournalStatus {
-            needs_backup: self.limits.needs_backup(&index, &gaps, self.backup_time_ms, self.disk.now_ms()),
+            needs_backup: is_short(self.cover.covered_ms()),
+            needs_base: self.limits.is_log
+                && (self.cover.base_ms == 0 || is_short(self.cover.before_base_ms())),
+            covered_ms: self.cover.covered_ms(),
+            limit_bytes: self.limits.bytes,
             gaps,
             gap_revision: self.gaps.revision(),
             size_bytes: index.size_bytes(),
             cursor: index.cursor,
-            backup_time_ms: self.backup_time_ms,
+            backup_time_ms: self.cover.backup_ms,
             attached_replicas: self.attached_replicas,
             write_error: self.write_error.clone().unwrap_or_default(),
             volatile_reason: self.volatile_reason.clone().unwrap_or_default(),

@@ -32,7 +32,7 @@ pub fn read_journal_directory(
     take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>,
 ) -> io::Result<JournalStatus> {
     let disk = Directory::new(dir.to_owned());
-    let StoredJournal { index, gaps: stored, backup_time_ms } = startup::load(&disk)?.ok_or_else(|| {
+    let StoredJournal { index, gaps: stored, cover } = startup::load(&disk)?.ok_or_else(|| {
         let remedy = "use the directory that contains `manifest` and the `.segment` files";
         io::Error::new(
             io::ErrorKind::NotFound,
@@ -50,7 +50,7 @@ pub fn read_journal_directory(
     Ok(JournalStatus {
         gaps: gaps.list(),
         cursor: index.cursor,
-        backup_time_ms,
+        backup_time_ms: cover.backup_ms,
         size_bytes,
         ..JournalStatus::default()
     })

@@ -3,6 +3,7 @@
 use super::disk::Disk;
 use super::gaps::open_gap;
 use super::manifest::{MANIFEST, MARKER, Manifest, Segment, SegmentIndex};
+use super::retention::Cover;
 use super::segment::{self, file_name, number_of};
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
@@ -22,7 +23,7 @@ pub(super) struct StoredJournal {
     pub(super) index: SegmentIndex,
     /// The stored gaps, and those that follow from how the last process ended.
     pub(super) gaps: Vec<JournalGap>,
-    pub(super) backup_time_ms: u64,
+    pub(super) cover: Cover,
 }
 
 /// Returns `None` if the directory has no journal. Reads only the last segment, unless the manifest is lost.
@@ -33,7 +34,7 @@ pub(super) fn load(disk: &dyn Disk) -> io::Result<Option<StoredJournal>> {
     if written.is_empty() && !files.contains_key(MANIFEST) {
         return Ok(None);
     }
-    let Manifest { mut segments, mut gaps, cursor, backup_time_ms, is_idle, saved_ms } =
+    let Manifest { mut segments, mut gaps, cursor, backup_time_ms, is_idle, saved_ms, base_time_ms } =
         Manifest::from_file(&disk.read(MANIFEST)?)?.unwrap_or_else(|| Manifest {
             gaps: vec![open_gap(Kind::Damaged, 0, now_ms)],
             ..Manifest::default()
@@ -74,7 +75,7 @@ pub(super) fn load(disk: &dyn Disk) -> io::Result<Option<StoredJournal>> {
     gaps.extend(
         causes.iter().filter(|(_, applies)| *applies).map(|(kind, _)| open_gap(*kind, last_write_ms, now_ms)),
     );
-    Ok(Some(StoredJournal { index, gaps, backup_time_ms }))
+    Ok(Some(StoredJournal { index, gaps, cover: Cover { backup_ms: backup_time_ms, base_ms: base_time_ms } }))
 }
 
 /// Returns whether a segment's file is missing or too short.

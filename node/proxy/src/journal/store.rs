@@ -3,7 +3,7 @@
 use super::disk::Disk;
 use super::gaps::{Gaps, open_gap};
 use super::manifest::{MANIFEST, MARKER, Manifest, SegmentIndex};
-use super::retention::Limits;
+use super::retention::{Cover, Limits};
 use super::segment::{self, file_name, number_of};
 use super::startup::{self, IDLE_SAVE_INTERVAL_MS, StoredJournal, is_cut};
 use bytes::Bytes;
@@ -29,6 +29,7 @@ pub(super) struct Batch {
     pub(super) save: bool,
     pub(super) gaps: Gaps,
     pub(super) backup_time_ms: u64,
+    pub(super) base_time_ms: Option<u64>,
     pub(super) is_idle: bool,
 }
 
@@ -42,13 +43,16 @@ pub(super) struct BatchOutcome {
     pub(super) index: Option<SegmentIndex>,
     /// The gaps that the store found or caused.
     pub(super) gaps: Vec<JournalGap>,
-    pub(super) backup_time_ms: u64,
+    pub(super) cover: Cover,
+    /// The limits that the volume leaves.
+    pub(super) limits: Limits,
     pub(super) volatile_reason: Option<String>,
 }
 
 pub(super) struct Store {
     disk: Arc<dyn Disk>,
     limits: Limits,
+    cover: Cover,
     index: SegmentIndex,
     /// The index at the last sync.
     synced: SegmentIndex,
@@ -62,10 +66,11 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn new(disk: Arc<dyn Disk>, limits: Limits) -> Self {
-        let (index, synced) = Default::default();
+        let (cover, index, synced) = Default::default();
         Self {
             disk,
             limits,
+            cover,
             index,
             synced,
             is_loaded: false,
@@ -76,7 +81,7 @@ impl Store {
     }
 
     pub(super) fn write(&mut self, batch: Batch) -> BatchOutcome {
-        let mut outcome = BatchOutcome { backup_time_ms: batch.backup_time_ms, ..BatchOutcome::default() };
+        let mut outcome = BatchOutcome { limits: self.limits, ..BatchOutcome::default() };
         outcome.error = self.try_write(batch, &mut outcome).err();
         self.is_open = outcome.error.is_none();
         if let Some(error) = &outcome.error {
@@ -88,6 +93,7 @@ impl Store {
                 let _ = self.disk.remove(MARKER);
             }
         }
+        outcome.cover = self.cover;
         outcome.index = self.is_loaded.then(|| self.index.clone());
         outcome.volatile_reason.clone_from(&self.volatile_reason);
         outcome
@@ -98,9 +104,13 @@ impl Store {
             self.open(outcome)?;
         }
         let now_ms = self.disk.now_ms();
-        let is_full = batch.rotate || self.limits.is_full(&self.index.current, now_ms);
-        let shortage = self.limits.shortage(&*self.disk);
-        let excess = self.limits.reduced(&self.index, shortage).excess(&self.index, now_ms, batch.is_idle);
+        self.cover.backup_ms = self.cover.backup_ms.max(batch.backup_time_ms);
+        self.cover.base_ms = batch.base_time_ms.unwrap_or(self.cover.base_ms);
+        outcome.limits = self.limits.on(&*self.disk, &self.index);
+        let is_full = batch.rotate || outcome.limits.is_full(&self.index.current, now_ms);
+        // Nothing expires while the journal is idle, because the cluster may be lost and about to be restored.
+        let excess =
+            outcome.limits.excess(&self.index, now_ms, (!batch.is_idle).then_some(self.cover.covered_ms()));
         if !self.is_open || is_full || excess > 0 || batch.has_hole {
             self.append(&mut Batch { sync: true, ..Batch::default() })?;
             if is_full {
@@ -109,10 +119,6 @@ impl Store {
             }
             self.prune_and_save(excess, &batch, outcome)?;
             batch.save &= !batch.frames.is_empty();
-        }
-        if shortage > 0 && self.limits.shortage(&*self.disk) > 0 {
-            let why = "the volume is nearly full, and the node and the receipts need the rest";
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         batch.save |= batch.is_idle && now_ms.abs_diff(self.saved_ms) >= IDLE_SAVE_INTERVAL_MS;
         batch.sync |= batch.save;
@@ -132,7 +138,7 @@ impl Store {
                 gaps: vec![open_gap(Kind::NotStarted, 0, self.disk.now_ms())],
                 ..StoredJournal::default()
             });
-            outcome.backup_time_ms = outcome.backup_time_ms.max(stored.backup_time_ms);
+            self.cover = stored.cover;
             (self.synced, self.index, outcome.gaps) = (stored.index.clone(), stored.index, stored.gaps);
             self.is_loaded = true;
         }
@@ -197,7 +203,8 @@ impl Store {
             segments: self.index.segments().collect(),
             gaps: gaps.list(),
             cursor: self.index.cursor.clone(),
-            backup_time_ms: outcome.backup_time_ms,
+            backup_time_ms: self.cover.backup_ms,
+            base_time_ms: self.cover.base_ms,
             // A new idle mark must follow the receipts of its batch.
             is_idle: batch.is_idle && (!batch.save || batch.frames.is_empty()),
             saved_ms: self.saved_ms,

@@ -90,7 +90,7 @@ impl JournalTelemetry {
         }
         if status.needs_backup && !self.last.needs_backup {
             tracing::warn!(
-                "the receipts since the last backup have reached half of the journal's limit on age or size: take a backup"
+                "the receipts since the last backup have reached half of the journal's limit on size: take a backup"
             );
         }
     }

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 /// Name of the file that records which cluster and replica a data directory belongs to.
@@ -113,7 +112,7 @@ impl Config {
                 problems.push(Problem::new(key, wrong, "give every listener its own port"));
                 continue;
             }
-            match TcpListener::bind(address) {
+            match mux_raft::network::listen(address, false) {
                 Ok(listener) => bound.push(listener),
                 Err(error) => {
                     let remedy = match error.kind() {

@@ -264,6 +264,11 @@ impl RecoveryFile {
         parsed.transpose().map_err(plan_error)
     }
 
+    /// Returns the number of the newest credential key, or 0.
+    pub fn credential_key_number(&self) -> Result<u32, InitError> {
+        Ok(self.credential_keys(&ClusterKeys::derive(&self.seed()?))?.map_or(0, |keys| keys.phase().number))
+    }
+
     /// Returns the cluster's seed.
     ///
     /// # Errors

@@ -19,9 +19,6 @@ const LEADER_MAX: Duration = Duration::from_secs(2);
 /// How long the replica must be spare without interruption. A leader that has just exited still counts as reachable
 /// for one election timeout, and its successor may never have received its shutdown notice.
 const SPARE_FOR: Duration = Duration::from_secs(1);
-/// The time added to [`SPARE_FOR`] for each voter with a lower id. Of two replicas that are terminated together, the
-/// second one then sees the shutdown notice of the first.
-const STAGGER: Duration = Duration::from_millis(300);
 
 /// Waits up to half of `grace` until this replica can stop without costing the quorum. Returns the rest of `grace`.
 pub async fn await_spare(consensus: &dyn Consensus, grace: Duration) -> Duration {
@@ -29,17 +26,27 @@ pub async fn await_spare(consensus: &dyn Consensus, grace: Duration) -> Duration
         return grace;
     }
     let (started, id) = (Instant::now(), consensus.status().borrow().id);
-    let members = || async { timeout(LEADER_MAX, consensus.members()).await.ok()?.ok() };
+    let members = |reserves| async move {
+        timeout(LEADER_MAX, if reserves { consensus.reserve_drain() } else { consensus.members() })
+            .await
+            .ok()?
+            .ok()
+    };
     let _ = timeout(grace / 2, until_spare(id, members)).await;
     grace.saturating_sub(started.elapsed())
 }
 
-/// Returns when replica `id` is spare, or when there is no leader. `members` returns the leader's view, if any.
-async fn until_spare<F: Future<Output = Option<Vec<MemberView>>>>(id: ReplicaId, members: impl Fn() -> F) {
+/// Returns when replica `id` is spare, or when there is no leader. `members` returns the leader's view, if any, and can reserve
+/// the drain, so that only one of two replicas that are terminated together goes ahead.
+async fn until_spare<F: Future<Output = Option<Vec<MemberView>>>>(
+    id: ReplicaId,
+    members: impl Fn(bool) -> F,
+) {
     let (mut answered_at, mut needed_at) = (Instant::now(), Instant::now());
     let mut is_logged = false;
     loop {
-        let Some(members) = members().await else {
+        let is_due = needed_at.elapsed() >= SPARE_FOR;
+        let Some(members) = members(is_due).await else {
             if answered_at.elapsed() >= LEADER_MAX {
                 return;
             }
@@ -53,9 +60,7 @@ async fn until_spare<F: Future<Output = Option<Vec<MemberView>>>>(id: ReplicaId,
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::warn!("another replica is down: delaying the shutdown to keep the quorum");
             }
-        }
-        let earlier = members.iter().filter(|member| member.voter && member.id < id);
-        if needed_at.elapsed() >= SPARE_FOR + earlier.map(|_| STAGGER).sum::<Duration>() {
+        } else if is_due {
             return;
         }
         sleep(POLL_INTERVAL).await;
@@ -92,14 +97,25 @@ mod tests {
     /// Returns how many milliseconds replica `id` waits. `view` gives the leader's response at each time.
     async fn waited_ms(id: ReplicaId, view: impl Fn(u128) -> Option<Vec<MemberView>>) -> u128 {
         let started = Instant::now();
-        until_spare(id, || std::future::ready(view(started.elapsed().as_millis()))).await;
+        until_spare(id, |_| std::future::ready(view(started.elapsed().as_millis()))).await;
         started.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn replicas_that_are_terminated_together_stop_at_different_times() {
-        assert_eq!(waited_ms(1, |_| voters(None)).await, 1_000);
-        assert_eq!(waited_ms(2, |_| voters(None)).await, 1_300);
+    async fn only_one_of_two_replicas_that_are_terminated_together_stops() {
+        let members = std::cell::RefCell::new(voters(None).unwrap());
+        let wait = |id: ReplicaId| {
+            let members = &members;
+            let ask = move |reserves: bool| {
+                let seen = members.borrow().clone();
+                members.borrow_mut()[id as usize - 1].leaving |=
+                    reserves && judge_drain(&seen, id, false).is_ok();
+                std::future::ready(Some(seen))
+            };
+            timeout(10 * SPARE_FOR, until_spare(id, ask))
+        };
+        let (first, second) = tokio::join!(wait(1), wait(2));
+        assert_ne!(first.is_ok(), second.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 use crate::config::Security;
 use crate::definition::LocalDefinition;
+use mux_raft::backup::BackupLabel;
 use mux_raft::machine::State;
 use mux_raft::types::{BlockHeight, CircuitKey, ReplicaId};
 use muxd_front_node::FrontNodeConfig;
@@ -18,6 +19,8 @@ pub struct LinksConfig {
     pub dir: PathBuf,
     /// LND's name of the cluster's network (`mainnet`, `testnet`, `testnet4`, `signet`, `simnet`, `regtest`).
     pub network: String,
+    /// The cluster's id and label, for the bases in the proxies' copies of the Raft log.
+    pub identity: ([u8; 32], BackupLabel),
     /// Timeouts and intervals, all local to this replica.
     pub timing: LinkTiming,
     /// Settings for the protective force-close.

@@ -6,9 +6,10 @@
 //! * `writer` adds the later changes, and `restore_check` checks the node once after a restore.
 //! * `cursor` is the writer's position. `heads` shows whether the proxy has newer data than the cluster.
 //! * `decisions` gives the proxies the decided settles.
-//! * `log_copy` copies the Raft log to the proxy, and `fence` shows it the cluster's generation.
+//! * `log_copy` copies the Raft log to the proxy, `base` gives that copy a beginning, and `fence` shows it the cluster's generation.
 //! * `late_receipts` reads what a restore could not, and `proof` shows that a journal's downtime hides nothing.
 
+mod base;
 mod cursor;
 mod decisions;
 mod fence;
@@ -20,12 +21,13 @@ mod proof;
 mod restore_check;
 mod writer;
 
+pub(super) use base::keep_base;
 pub use cursor::{lacked_event_ms, tail_ms};
 pub(super) use decisions::DecisionSource;
 pub use fence::FenceView;
 pub(super) use fence::{FenceVerdicts, follow_fence, generation_source};
 pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};
-pub(super) use heads::{Comparison, Evidence, keep_compared};
+pub(super) use heads::{Comparer, Comparison, Evidence};
 pub(super) use log_copy::copy_log;
 pub use log_copy::{excuse_late_copies, is_copied, log_position};
 pub(crate) use log_copy::{is_replayable, is_whole};
@@ -125,10 +127,9 @@ impl ReceiptSource {
 
     /// Returns whether neither this cluster nor, as far as it knows, an earlier generation has had a session at the node.
     fn is_new_node(&self) -> bool {
-        self.consensus.state().read(|state| {
-            state.front_node(&self.node).is_some_and(|front| front.last_session == 0)
-                && !state.is_known_to_restore(&self.node)
-        })
+        self.consensus
+            .state()
+            .read(|state| state.front_node(&self.node).is_some() && !state.has_used(&self.node))
     }
 
     /// Dates the gaps that precede the node's first session so that every backup covers them, because the node has

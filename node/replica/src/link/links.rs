@@ -1,8 +1,10 @@
 use super::assign;
-use super::journal::{DecisionSource, FenceVerdicts, FenceView, ReceiptSource};
+use super::journal::{
+    Comparer, DecisionSource, Evidence, FenceVerdicts, FenceView, ReceiptSource, generation_source,
+};
 use super::node_locks::NodeLocks;
 use super::refusals::RefusalHistory;
-use super::start_check::confirm_state;
+use super::start_check::{ALL_PROXIES_WAIT, confirm_state};
 use super::status::LinkPhase;
 use super::supervisor::{Supervisor, SupervisorContext};
 use super::view::{CurrentConnection, FrontNodeView, NodeFacts};
@@ -15,7 +17,7 @@ use mux_proto::mux::proxy::v1::{CheckFenceRequest, fence_status::Verdict};
 use mux_raft::consensus::Consensus;
 use mux_raft::types::{LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use muxd_common::task;
-use muxd_front_node::{FrontNodeConfig, LndClient};
+use muxd_front_node::{Dialer, FrontNodeConfig, LndClient};
 use muxd_lightning::screen::HtlcScreener;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -58,7 +60,7 @@ pub struct Links {
     running: Arc<RwLock<BTreeMap<NodePubkey, RunningLink>>>,
     node_locks: Arc<NodeLocks>,
     zones: Zones,
-    verdicts: FenceVerdicts,
+    shared: Arc<LinkDependencies>,
     refusals: Arc<RefusalHistory>,
     draining: watch::Sender<bool>,
     stop: CancellationToken,
@@ -82,6 +84,24 @@ struct LinkDependencies {
     verdicts: FenceVerdicts,
 }
 
+impl LinkDependencies {
+    fn access_to(&self, front: &FrontNodeConfig) -> (ReceiptSource, Dialer) {
+        let NodeWiring { lnd, met, blocking, .. } = &self.wiring;
+        let receipts = ReceiptSource {
+            node: front.node,
+            key: self.screener.journal_key(),
+            consensus: Arc::clone(&self.consensus),
+            blocking: blocking.clone(),
+            compared: watch::Sender::new(None),
+            can_bypass: front.endpoints.len() > 1,
+            verdicts: self.verdicts.clone(),
+        };
+        let dialer = Dialer::new(front.clone(), &self.config.network, Arc::clone(lnd), met.clone());
+        let generation = generation_source(&receipts);
+        (receipts, dialer.with_generation(generation))
+    }
+}
+
 impl Links {
     /// Starts a supervisor per front node, and the task that assigns links while this replica is the leader.
     /// Supervisors are started and stopped as the Raft log adds and removes front nodes.
@@ -94,23 +114,18 @@ impl Links {
     ) -> Self {
         // The leader must not register such a node again with the fees of the file.
         config.front_nodes.retain(|front| !definition.local().is_initial(&front.node));
+        let zones = Zones::new(config.assign.zones.clone());
+        let (config, verdicts) = (Arc::new(config), FenceVerdicts::default());
+        let shared = Arc::new(LinkDependencies { config, definition, consensus, screener, wiring, verdicts });
         let links = Self {
             running: Arc::default(),
             node_locks: Arc::default(),
-            zones: Zones::new(config.assign.zones.clone()),
-            verdicts: FenceVerdicts::default(),
+            zones,
+            shared: Arc::clone(&shared),
             refusals: Arc::default(),
             draining: watch::Sender::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
-        };
-        let shared = LinkDependencies {
-            config: Arc::new(config),
-            definition,
-            consensus,
-            screener,
-            wiring,
-            verdicts: links.verdicts.clone(),
         };
         let (draining, stop) = (links.draining.subscribe(), links.stop.clone());
         let (config, consensus) = (Arc::clone(&shared.config), Arc::clone(&shared.consensus));
@@ -144,7 +159,7 @@ impl Links {
         self.zones.clone()
     }
 
-    async fn follow_targets(self, shared: LinkDependencies) {
+    async fn follow_targets(self, shared: Arc<LinkDependencies>) {
         let mut applied = shared.consensus.state().watch();
         loop {
             tokio::select! {
@@ -195,21 +210,14 @@ impl Links {
     fn start_link(&self, shared: &LinkDependencies, front: FrontNodeConfig) -> RunningLink {
         let status = Arc::new(RwLock::new(LinkStatus::new(front.node, &front.alias)));
         let (connection, stop) = (CurrentConnection::default(), self.stop.child_token());
-        let receipts = ReceiptSource {
-            node: front.node,
-            key: shared.screener.journal_key(),
-            consensus: Arc::clone(&shared.consensus),
-            blocking: shared.wiring.blocking.clone(),
-            compared: watch::Sender::new(None),
-            can_bypass: front.endpoints.len() > 1,
-            verdicts: shared.verdicts.clone(),
-        };
+        let (receipts, dialer) = shared.access_to(&front);
         let decisions =
             DecisionSource { receipts, screener: Arc::clone(&shared.screener), rescue: shared.config.rescue };
         let parts = SupervisorContext {
             refusals: Arc::clone(&self.refusals),
             decisions: decisions.clone(),
             front: front.clone(),
+            dialer: Arc::new(dialer),
             config: Arc::clone(&shared.config),
             consensus: Arc::clone(&shared.consensus),
             screener: Arc::clone(&shared.screener),
@@ -226,6 +234,25 @@ impl Links {
             }
         });
         RunningLink { front, status, connection, decisions, stop }
+    }
+
+    /// Compares the cluster with a node's proxy, through settings that no link has yet. That can end the wait for the proxies, so the
+    /// settings of a known node can be repaired without a Raft log entry on a state that may be outdated. The caller must have
+    /// passed a read barrier.
+    ///
+    /// # Errors
+    /// The proxy does not respond, or no link could use it.
+    pub async fn compare_with(&self, front: &FrontNodeConfig) -> anyhow::Result<()> {
+        let (source, dialer) = self.shared.access_to(front);
+        let suspension = self.shared.consensus.state().suspension();
+        let (revision, others) = (suspension.revision(), sleep(ALL_PROXIES_WAIT));
+        let client = dialer.attach().await?.client;
+        let comparer = Comparer { source: &source, dialer: &dialer, client: &client, alias: &front.alias };
+        if comparer.compare_once(revision).await? == Some(Evidence::Head) && suspension.awaits_proxies() {
+            others.await;
+            suspension.confirm(revision);
+        }
+        Ok(())
     }
 
     /// Returns this replica's view of every front node.
@@ -263,7 +290,7 @@ impl Links {
         let mut found = Vec::new();
         for front in self.front_nodes().into_iter().filter(|front| front.endpoints.len() > 1) {
             for endpoint in front.endpoints {
-                if !self.verdicts.is_current(front.node, &endpoint.address) {
+                if !self.shared.verdicts.is_current(front.node, &endpoint.address) {
                     found.push((front.alias.clone(), endpoint.address));
                 }
             }
@@ -273,7 +300,7 @@ impl Links {
 
     /// Returns the alias of a front node whose proxy has recently refused this cluster for the sake of another.
     pub(crate) fn node_of_other_cluster(&self) -> Option<String> {
-        self.verdicts.node_of_other_cluster()
+        self.shared.verdicts.node_of_other_cluster()
     }
 
     /// Returns once a front node has confirmed that it serves this cluster, and its proxy has the invoice's decision on disk. A

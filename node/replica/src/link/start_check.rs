@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long the cluster waits for all proxies. One that was down before a rollback knows less than the others.
-const ALL_PROXIES_WAIT: Duration = Duration::from_secs(5);
+pub(super) const ALL_PROXIES_WAIT: Duration = Duration::from_secs(5);
 
 const POLL: Duration = Duration::from_millis(20);
 
@@ -24,18 +24,14 @@ pub(super) async fn confirm_state(
         let revision = suspension.revision();
         // Only the current state names all front nodes.
         let (is_current, since) = (consensus.unconfirmed_read_barrier().await.is_ok(), Instant::now());
-        loop {
-            let own = suspension.get();
-            if !is_current || !own.awaits_proxies || own.record.revision != revision {
-                break;
-            }
+        while is_current && suspension.awaits_proxies() && suspension.revision() == revision {
             let current =
                 |one: Option<Comparison>| one.filter(|one| one.revision == revision).map(|one| one.evidence);
             let evidence: Vec<_> = comparisons().into_iter().map(current).collect();
             let lacks_answer = revision == 0
                 && evidence.iter().all(Option::is_none)
                 && consensus.state().read(may_be_of_0_9);
-            if !lacks_answer && may_serve(&evidence, own.record.expects_head, since.elapsed()) {
+            if !lacks_answer && may_serve(&evidence, suspension.get().record.expects_head, since.elapsed()) {
                 tracing::info!("no proxy has newer data than the replicas, so the cluster serves");
                 suspension.confirm(revision);
             }

@@ -26,7 +26,7 @@ mod takeover;
 use super::LinksConfig;
 use super::backoff::{jitter, reconnect_backoff};
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
-use super::journal::{Comparison, DecisionSource, generation_source};
+use super::journal::{Comparison, DecisionSource};
 use super::lnd_calls::finals::HtlcUpdate;
 use super::lnd_calls::resolution_tasks::ResolutionTasks;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
@@ -107,6 +107,7 @@ enum CatchUpState {
 
 pub(super) struct SupervisorContext {
     pub(super) front: FrontNodeConfig,
+    pub(super) dialer: Arc<Dialer>,
     pub(super) config: Arc<LinksConfig>,
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) screener: Arc<dyn HtlcScreener>,
@@ -244,9 +245,7 @@ impl Supervisor {
     async fn work(&mut self, mut events: mpsc::Receiver<JobResult>) {
         let (updates_to, mut updates) = mpsc::channel(EVENTS_QUEUED_MAX);
         let config = Arc::clone(&self.parts.config);
-        let NodeWiring { lnd, met, .. } = &self.parts.wiring;
-        let dialer = Dialer::new(self.parts.front.clone(), &config.network, Arc::clone(lnd), met.clone())
-            .with_generation(generation_source(&self.jobs.decisions.receipts));
+        let dialer = Arc::clone(&self.parts.dialer);
         let clock = Arc::clone(&self.parts.wiring.clock);
         let (decisions, results) = (self.jobs.decisions.clone(), self.jobs.events.clone());
         let _watcher = AbortOnDropHandle::new(task::spawn(async move {
@@ -427,7 +426,8 @@ impl Supervisor {
         tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
         self.compared = self.parts.connection.connected(
             client.clone(),
-            &self.parts.front,
+            (&self.parts.front, Arc::clone(&self.parts.dialer)),
+            Arc::clone(&self.parts.config),
             self.jobs.decisions.receipts.clone(),
         );
         self.core.backend = client.kind().properties();

@@ -1,14 +1,16 @@
 //! What the API needs from the links beyond their status.
 
+use super::LinksConfig;
 use super::journal::{
-    Comparison, FenceView, JournalView, ReceiptSource, copy_log, follow_fence, keep_compared, keep_journal,
+    Comparer, Comparison, FenceView, JournalView, ReceiptSource, copy_log, follow_fence, keep_base,
+    keep_journal,
 };
 use super::lnd_calls::{firewall, graph};
 use super::reach::{ChannelList, ListedChannel, Reach};
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_common::task;
-use muxd_front_node::{FrontNodeConfig, LndClient, LndError, NodeKind, NodeRelease, Outage};
+use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError, NodeKind, NodeRelease, Outage};
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,7 +148,8 @@ impl CurrentConnection {
     pub(super) fn connected(
         &self,
         client: LndClient,
-        front: &FrontNodeConfig,
+        (front, dialer): (&FrontNodeConfig, Arc<Dialer>),
+        config: Arc<LinksConfig>,
         mut receipts: ReceiptSource,
     ) -> watch::Receiver<Option<Comparison>> {
         let revision = receipts.consensus.state().suspension().revision();
@@ -169,9 +172,11 @@ impl CurrentConnection {
             tokio::join!(
                 rules,
                 follow_fence(&receipts, &lnd, &alias, &verdict),
-                keep_compared(&receipts, &lnd, (&alias, &verdict), &show),
+                Comparer { source: &receipts, dialer: &dialer, client: &lnd, alias: &alias }
+                    .keep_compared(&verdict, &show),
                 keep_journal(&receipts, &lnd, (&alias, &verdict), &show),
                 copy_log(&receipts, &lnd, &verdict),
+                keep_base(&receipts, &lnd, &verdict, &config),
                 graph::follow_reach(&lnd, node, listed, |reach| *published.write() = Some(reach))
             );
         });

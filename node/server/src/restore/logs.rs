@@ -3,73 +3,125 @@
 use super::JournalSources;
 use super::takeover::Endpoint;
 use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord};
-use mux_raft::backup::{Branches, CopyScan, LogChunk, LogReplay, RestoreError};
+use mux_raft::archive::Archive;
+use mux_raft::backup::{BasePiece, Branches, CopyScan, LogChunk, LogReplay, NewestBase, RestoreError};
 use mux_raft::machine::State;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{EndpointConfig, FrontNodeConfig};
 use muxd_replica::link::log_position;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io;
+use std::path::{Path, PathBuf};
+
+/// Receives records, with their copy's node and the number of that copy there.
+type CopySink<'a> =
+    dyn FnMut((&NodePubkey, usize), Vec<SealedRecord>) -> Result<(), RestoreError> + Send + 'a;
 
 impl JournalSources<'_> {
-    /// Adds the entries that follow the state to `replay`. Returns the status of each copy that a proxy sent whole.
-    pub(super) async fn read_logs(
+    /// Applies the entries that follow the state. Returns the status of each copy that a proxy sent whole.
+    pub(super) async fn replay(
+        &self,
+        state: &mut State,
+        archive: &dyn Archive,
+        replay: &mut LogReplay,
+    ) -> Result<BTreeMap<Endpoint, JournalStatus>, RestoreError> {
+        let mut add = |(node, _): (&NodePubkey, usize), records: Vec<SealedRecord>| {
+            self.add_chunks((state, node), &records, replay)
+        };
+        let statuses = self.read_copies(state, state.time_ms(), &mut add).await?;
+        replay.apply(state, archive).map(|()| statuses)
+    }
+
+    /// Reads the copies again, for signs of another history than the state's. Only a whole copy shows one from before the term ids.
+    pub(super) async fn find_branches(&self, state: &State) -> Result<Branches, RestoreError> {
+        let (mut branches, mut scans) = (Branches::default(), BTreeMap::<_, CopyScan>::new());
+        let mut add = |(node, copy): (&NodePubkey, usize), records: Vec<SealedRecord>| {
+            for sealed in records {
+                let chunk =
+                    self.keys.journal().open_log(node, &sealed).and_then(|bytes| LogChunk::decode(&bytes));
+                let scan = scans.entry((*node, copy)).or_default();
+                chunk.iter().for_each(|chunk| branches.add_chunk(state, scan, (chunk, sealed.time_ms)));
+            }
+            Ok(())
+        };
+        self.read_copies(state, 0, &mut add).await?;
+        Ok(branches)
+    }
+
+    /// Saves the newest base that the copies of the configured front nodes have until a log time, and returns its file in `dir`.
+    pub async fn save_base(&self, dir: &Path, until_ms: u64) -> Result<PathBuf, RestoreError> {
+        let (empty, mut base) = (State::default(), NewestBase::new(dir, until_ms));
+        self.check_copies(&empty)?;
+        let (key, mut generations) = (self.keys.journal(), BTreeMap::new());
+        let mut add = |(node, _): (&NodePubkey, usize), records: Vec<SealedRecord>| {
+            let mut newest_first = records.iter().rev().filter(|sealed| sealed.time_ms <= until_ms);
+            if let Some(chunk) =
+                newest_first.find_map(|sealed| LogChunk::decode(&key.open_log(node, sealed)?))
+            {
+                let known: &mut u64 = generations.entry(*node).or_default();
+                *known = chunk.generation.max(*known);
+            }
+            let open = |sealed| BasePiece::decode(&key.open_base(node, sealed)?);
+            let added = records.iter().filter_map(open).try_for_each(|piece| base.add(piece));
+            added.map_err(|error| RestoreError::Storage(format!("{}: {error}", dir.display())))
+        };
+        self.read_copies(&empty, 0, &mut add).await?;
+        if let Some((file, generation)) = base.finish() {
+            let fronts = self.fronts(&empty);
+            let aliases = |order| {
+                let nodes = generations.iter().filter(|(_, last)| (*last).cmp(&generation) == order);
+                nodes
+                    .filter_map(|(node, _)| Some(fronts.get(node)?.alias.as_str()))
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            };
+            let (earlier, restored) = (aliases(Ordering::Less), aliases(Ordering::Equal));
+            if earlier.is_empty() {
+                return Ok(file);
+            }
+            // A rehearsal's copy must not pass for the cluster.
+            return Err(RestoreError::Refused(format!(
+                "the proxies have served different clusters: {restored} a restored one, and {earlier} an earlier one. Name a \
+                 backup, or stop the proxies of the cluster that you do not want"
+            )));
+        }
+        let mut text = "no proxy has a base from which the cluster could be restored. Name a backup, start a front node with its \
+                        proxy, or add one with --join"
+            .to_owned();
+        for front in self.fronts(&empty).into_values() {
+            for endpoint in &front.endpoints {
+                let error = self.dialer(&front, endpoint).attach().await.err();
+                let why = error.map_or_else(|| "it has no suitable base".into(), |error| error.to_string());
+                text += &format!("\n  {} ({}): {why}", front.alias, endpoint.address);
+            }
+        }
+        Err(RestoreError::Refused(text))
+    }
+
+    /// Passes the records of every copy to `add`. Returns the status of each copy that a proxy sent whole.
+    async fn read_copies(
         &self,
         state: &State,
-        replay: &mut LogReplay,
+        since_ms: u64,
+        add: &mut CopySink<'_>,
     ) -> Result<BTreeMap<Endpoint, JournalStatus>, RestoreError> {
         let mut statuses = BTreeMap::new();
         for front in self.fronts(state).into_values() {
-            let mut add =
-                |records: Vec<SealedRecord>| self.add_chunks((state, &front.node), &records, replay);
-            for copy in self.copies.iter().filter(|copy| copy.alias() == front.alias) {
-                copy.read_log(state.time_ms(), &mut |records| add(records).map_err(io::Error::other))
-                    .map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", copy.alias())))?;
+            let copies = self.copies.iter().filter(|copy| copy.alias() == front.alias);
+            for (copy, number) in copies.zip(front.endpoints.len()..) {
+                copy.read_log(since_ms, &mut |records| {
+                    add((&front.node, number), records).map_err(io::Error::other)
+                })
+                .map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", copy.alias())))?;
             }
-            for endpoint in &front.endpoints {
-                let status = Box::pin(self.read_log((&front, endpoint), state.time_ms(), &mut add)).await?;
+            for (number, endpoint) in front.endpoints.iter().enumerate() {
+                let mut take = |records| add((&front.node, number), records);
+                let status = Box::pin(self.read_log((&front, endpoint), since_ms, &mut take)).await?;
                 statuses.extend(status.map(|status| ((front.node, endpoint.address.clone()), status)));
             }
         }
         Ok(statuses)
-    }
-
-    /// Reads the copies again, for signs of another history than the state's. Only a whole copy shows one from before the term ids.
-    pub(super) async fn find_branches(
-        &self,
-        state: &State,
-        statuses: &BTreeMap<Endpoint, JournalStatus>,
-    ) -> Result<Branches, RestoreError> {
-        let (mut branches, key) = (Branches::default(), self.keys.journal());
-        for front in self.fronts(state).into_values() {
-            let mut add = |scan: &mut CopyScan, records: Vec<SealedRecord>| {
-                for sealed in records {
-                    let chunk = key.open_log(&front.node, &sealed).and_then(|bytes| LogChunk::decode(&bytes));
-                    chunk.iter().for_each(|chunk| branches.add_chunk(state, scan, (chunk, sealed.time_ms)));
-                }
-            };
-            for copy in self.copies.iter().filter(|copy| copy.alias() == front.alias) {
-                let mut scan = CopyScan::default();
-                let mut take = |records| {
-                    add(&mut scan, records);
-                    Ok(())
-                };
-                copy.read_log(0, &mut take)
-                    .map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", copy.alias())))?;
-            }
-            for endpoint in &front.endpoints {
-                if !statuses.contains_key(&(front.node, endpoint.address.clone())) {
-                    continue;
-                }
-                let mut scan = CopyScan::default();
-                let mut take = |records| {
-                    add(&mut scan, records);
-                    Ok(())
-                };
-                Box::pin(self.read_log((&front, endpoint), 0, &mut take)).await?;
-            }
-        }
-        Ok(branches)
     }
 
     /// Returns `None` if the endpoint has no copy or fails. The receipts show whether that leaves a gap.

@@ -23,7 +23,7 @@ use std::path::Path;
 /// What the operator asked a restore to do.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveryOptions {
-    /// See [`mux_raft::backup::RestorePlan::void_open`].
+    /// Whether to cancel the open invoices, and refuse all earlier ones.
     pub void_open: bool,
     pub replay: ReplayLimit,
     /// Whether to leave the proxies as they are.
@@ -93,8 +93,7 @@ impl JournalSources<'_> {
         let mut replay = LogReplay::new(state, dir, options.replay)?;
         // The first round finds the front nodes that were added after the backup, and fails before anything is fenced.
         if options.replay.index > state.applied().index {
-            self.read_logs(state, &mut replay).await?;
-            replay.apply(state, archive)?;
+            self.replay(state, archive, &mut replay).await?;
             if self.check_files.is_some_and(|suit| !suit(state)) {
                 return Err(RestoreError::Refused(
                     "the cluster changes during the restore: repeat the command".into(),
@@ -108,15 +107,15 @@ impl JournalSources<'_> {
         {
             return Err(still_running(alias));
         }
-        let noted = dir.filter(|_| !fences.fenced.is_empty()).map(note_fencing_restore);
-        noted.transpose().map_err(RestoreError::Storage)?;
-        let logs = self.read_logs(state, &mut replay).await?;
-        replay.apply(state, archive)?;
+        let logs = self.replay(state, archive, &mut replay).await?;
         self.require_credential_key(state)?;
 
+        // A rehearsal also fences its spare node, which must not let it prevail over production.
+        let has_fenced = fences.fenced.iter().any(|(node, _)| state.has_used(node));
+        dir.filter(|_| has_fenced).map(note_fencing_restore).transpose().map_err(RestoreError::Storage)?;
         let (replayed, last_copied) = ((state.origin(), state.chain_hash()), replay.last_copied());
         let (is_definition_confirmed, newest_key) = (replay.is_definition_confirmed(), replay.newest_key());
-        let branches = Box::pin(self.find_branches(state, &logs)).await?;
+        let branches = Box::pin(self.find_branches(state)).await?;
         let time = RestoreClock::read(self, state, clock).await;
         let payers = replay.payers().clone();
         let mut books = RecoveredBooks::after(replay, state);
@@ -125,6 +124,9 @@ impl JournalSources<'_> {
         let has_fork = books.branches.has_fork;
         let NodeStandings { unfenced, incomplete, mut complete_payers } =
             self.standings(state, &fences.fenced, &if has_fork { BTreeMap::new() } else { logs });
+        if !incomplete.is_empty() {
+            state.forget_settle_requests();
+        }
         books.may_lack_internal &= !incomplete.is_empty();
         // Sending must then not resume by itself, because an internal payment may be unknown.
         complete_payers.retain(|_| !books.may_lack_internal);

@@ -91,7 +91,8 @@ impl Report<'_> {
             }
             Some(divergence) => divergence.to_owned(),
             None if *has_later_generation => {
-                "another restore has followed this backup, so prefer a backup of that cluster".into()
+                "another restore has followed this backup, so prefer a backup of that cluster, or name none"
+                    .into()
             }
             // A running cluster writes on while the copies are read.
             None if is_running && entries > 0 && *last_copied <= end.index => return text,

@@ -66,7 +66,9 @@ impl LnurlServer {
 
     /// Binds the port and serves it. Warns only of the first failure, because the caller repeats the attempt.
     pub(super) async fn try_to_serve(&mut self) {
-        let served = TcpListener::bind(self.address).await.and_then(|listener| self.serve(Some(listener)));
+        let served = mux_raft::network::listen(self.address, false)
+            .and_then(TcpListener::from_std)
+            .and_then(|listener| self.serve(Some(listener)));
         if let Err(error) = served
             && !std::mem::replace(&mut self.has_warned, true)
         {

@@ -390,8 +390,8 @@ impl RunningReplica {
 }
 
 pub(super) async fn bind(key: &str, address: SocketAddr) -> Result<TcpListener, RunError> {
-    TcpListener::bind(address)
-        .await
+    mux_raft::network::listen(address, false)
+        .and_then(TcpListener::from_std)
         .map_err(|error| RunError::Config(format!("{key}: cannot listen on {address}: {error}")))
 }
 

@@ -1,6 +1,7 @@
 //! Converts the replica's configuration to the settings of its components.
 
 use anyhow::anyhow;
+use mux_raft::backup::BackupLabel;
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::replica::{ReplicaConfig, SnapshotConfig, Timing, TlsPaths};
 use mux_raft::text_file::read_pem;
@@ -50,7 +51,7 @@ pub fn replica(config: &Config, keys: &ClusterKeys) -> ReplicaConfig {
 
 /// Returns the link settings for a configuration.
 pub(super) fn links(config: &Config, keys: &ClusterKeys) -> LinksConfig {
-    let links = &config.links;
+    let (links, name, network) = (&config.links, &config.cluster.name, config.cluster.network);
     let mut taken = BTreeSet::new();
     // Sort by public key, not by file order, so that every replica assigns the same SCIDs.
     let mut nodes: Vec<&FrontNode> = config.front_nodes.iter().collect();
@@ -63,7 +64,11 @@ pub(super) fn links(config: &Config, keys: &ClusterKeys) -> LinksConfig {
     });
     LinksConfig {
         front_nodes: front_nodes.collect(),
-        network: config.cluster.network.name().into(),
+        network: network.name().into(),
+        identity: (
+            keys.cluster_id(name, network),
+            BackupLabel::new(name, network.name(), &keys.node_pubkey()),
+        ),
         dir: config.dir.clone(),
         timing: LinkTiming {
             quorum_timeout: Duration::from_millis(links.quorum_lost_after_ms),

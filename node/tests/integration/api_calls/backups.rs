@@ -64,7 +64,7 @@ async fn a_backup_aborts_with_advice_to_retry_if_the_archive_is_pruned_meanwhile
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     std::fs::write(&file, bytes).unwrap();
-    assert!(matches!(inspect(&file), Err(BackupError::Damaged { .. })));
+    assert!(matches!(inspect(&file, None), Err(BackupError::Damaged { .. })));
 }
 
 #[tokio::test]

@@ -22,6 +22,18 @@ fn a_file_from_before_replaced_keys_is_reported_until_a_new_one_is_written() {
 }
 
 #[test]
+fn a_new_credential_key_is_reported_until_a_recovery_file_has_it() {
+    let mut replica = SingleReplica::new();
+    replica.restart();
+    replica.run("muxcli keys rotate --keep-tls-keys").is(0, "is in force");
+    replica.run("muxcli keys finish").is(0, "are refused");
+    let doctor = || replica.run(&format!("muxcli --config {CONFIG} --macaroon admin.macaroon doctor")).text;
+    assert!(doctor().contains("MuxRecoveryFileOutdated"), "{}", doctor());
+    replica.run("muxd recovery-file --dir . --save-to new.toml").is(0, "new.toml");
+    assert!(!doctor().contains("MuxRecoveryFileOutdated"));
+}
+
+#[test]
 fn a_damaged_ca_key_is_refused_on_writing_and_on_reading_and_a_utf_16_key_is_understood() {
     let mut replica = SingleReplica::new();
     replica.restart();

@@ -236,6 +236,11 @@ impl State {
         extension: Option<&CommandExtension>,
     ) -> Reply {
         let reply = match (command, extension) {
+            (_, Some(CommandExtension { premise: premise @ Some(_), .. }))
+                if *premise != self.premise_of(command) =>
+            {
+                invalid(super::definition::CHANGED_MEANWHILE)
+            }
             (Command::Sending(command), Some(extension)) => {
                 let earlier = self.payment_sequence();
                 let mut handler = self.sending(step);

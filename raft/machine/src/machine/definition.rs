@@ -26,7 +26,7 @@ pub const NETWORKS_MAX: usize = 64;
 /// The maximum length of a network, a fingerprint or a marker, in bytes. Keeps an entry below the log store's 7 KB limit.
 const TEXT_BYTES_MAX: usize = 80;
 
-const CHANGED_MEANWHILE: &str = "another call changed this setting at the same time: try again";
+pub(super) const CHANGED_MEANWHILE: &str = "another call changed this setting at the same time: try again";
 
 /// A message authentication code.
 pub type Mac = [u8; 32];
@@ -298,6 +298,8 @@ impl State {
                 self.definition.webhook_networks = Some(networks.clone());
             }
             DefinitionCommand::SetCredentialKey(phase) => {
+                self.recovery.issuers.is_file_outdated |=
+                    phase.number > self.credential_key.number && self.feature_level() >= level::KEY_REMINDER;
                 if !self.advance_credential_key(*phase) {
                     return invalid("the cluster has another credential key");
                 }

@@ -52,6 +52,8 @@ tagged_struct! {
         74 => pub caller: Option<ApplicationId>,
         /// For a link report: whether the node's release carries hold invoices, if the state says otherwise.
         90 => pub carries_holds: Option<bool>,
+        /// A hash of what the proposer has read: see [`super::State::unless_changed`].
+        94 => pub premise: Option<[u8; 32]>,
     }
 }
 
@@ -141,11 +143,13 @@ impl ExtendedCommand {
             term_id,
             caller,
             carries_holds,
+            premise,
         } = &self.extension;
         let levels = [
             term_id.map(|_| level::HEADS),
             caller.map(|_| level::SQUATTERS),
             carries_holds.map(|_| level::HOLD_NODES),
+            premise.map(|_| level::PREMISES),
             Some(level::EXTENSIONS),
         ];
         levels.into_iter().flatten().fold(self.base.level(), u16::max)

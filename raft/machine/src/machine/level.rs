@@ -20,7 +20,7 @@
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
 //! | 13 | 0.9.0 | a reserve of disk space; refused HTLCs; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
 //! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination; front nodes that have left the configuration; internal payments; a stateless invoice displaces a hold invoice with its hash |
-//! | 15 | 0.11.0 | the caller can cancel an outgoing payment; hold invoices use the nodes that keep a channel's id through a close, instead of verified channels |
+//! | 15 | 0.11.0 | the caller can cancel an outgoing payment; hold invoices use the nodes that keep a channel's id through a close, instead of verified channels; backups are sealed; a new credential key outdates the recovery file; a command can have a premise |
 
 use super::State;
 use super::applications::ApplicationCommand;
@@ -168,6 +168,15 @@ pub const HOLD_NODES: u16 = 15;
 
 /// The feature level from which LND's API has LND's default expiry. An older replica would refuse a retry of such an invoice.
 pub const LND_EXPIRY: u16 = 15;
+
+/// The feature level from which every backup is sealed. An older `muxcli` or `muxd` could not read one.
+pub const SEALED_BACKUPS: u16 = 15;
+
+/// The feature level from which a new credential key outdates the recovery file.
+pub(crate) const KEY_REMINDER: u16 = 15;
+
+/// The feature level from which a command can depend on what its proposer has read: see `premise`.
+pub(crate) const PREMISES: u16 = 15;
 
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]

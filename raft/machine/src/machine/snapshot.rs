@@ -214,13 +214,12 @@ impl State {
         }
     }
 
-    /// Returns a copy of the state for a backup. Pending settle requests are left out, because their preimages must not
-    /// be revealed before the decision. Applications repeat these requests.
-    #[must_use]
-    pub fn for_backup(&self) -> Self {
-        let mut state = self.clone();
-        state.core.intents.clear();
-        for invoice in state.core.invoices.values_mut() {
+    /// Removes the settle requests that wait for their decision, and returns whether there were any. Their preimages must stay
+    /// secret, and after a restore a lost entry may have canceled one. Applications repeat these requests.
+    pub fn forget_settle_requests(&mut self) -> bool {
+        let had_any = !self.core.intents.is_empty();
+        self.core.intents.clear();
+        for invoice in self.core.invoices.values_mut() {
             let requested = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
             if requested
                 && !invoice.state.is_decided()
@@ -229,8 +228,10 @@ impl State {
                 set.settle_intent = false;
             }
         }
-        state.rebuild_index();
-        state
+        if had_any {
+            self.rebuild_index();
+        }
+        had_any
     }
 
     /// Decodes a state and rebuilds its indexes.

@@ -41,6 +41,10 @@ secret_newtype!(
     /// encrypted invoice terms, and the preimage is derived from it and the cluster's seed.
     PaymentSecret
 );
+secret_newtype!(
+    /// The key with which backups are sealed.
+    BackupKey
+);
 
 impl Preimage {
     /// Returns the payment hash of this preimage.

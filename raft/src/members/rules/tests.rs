@@ -161,6 +161,8 @@ fn a_drain_that_stops_the_cluster_needs_force() {
 fn a_drain_needs_force_while_another_of_three_voters_is_draining() {
     let mut draining = list(3, &[]);
     draining.members[1].leaving = true;
+    let removal = judge(&draining, &MemberChange::Remove { id: 3, force: true });
+    assert_eq!(removal.unwrap_err().kind, RefusalKind::Impossible);
     let refusal = judge_drain(&draining.members, 3, false).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NeedsForce, "{}", refusal.text);
     assert!(refusal.text.contains("replica 2 is draining: retry"), "{}", refusal.text);

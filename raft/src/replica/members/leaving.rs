@@ -1,5 +1,6 @@
 use crate::replica::core::LocalReplica;
 use crate::types::ReplicaId;
+use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,14 +9,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Interval at which the shutdown notice is repeated, so that a new leader receives it too.
+/// Interval at which the shutdown notice is repeated.
 const REPEAT: Duration = Duration::from_millis(250);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which a shutdown notice expires. A replica that stops repeating it has exited or restarted.
 const FORGET: Duration = Duration::from_secs(3);
 
-/// The replicas that are about to shut down. This is not stored in the Raft log, because only the current leader needs
-/// it and it must expire automatically when the replica restarts.
+/// The replicas that are about to shut down. This is not stored in the Raft log, because it must expire
+/// automatically when the replica restarts.
 #[derive(Debug, Default)]
 pub(crate) struct LeavingReplicas {
     here: watch::Sender<bool>,
@@ -41,19 +42,19 @@ impl LeavingReplicas {
     }
 }
 
-/// Waits until this replica starts leaving, then notifies the leader repeatedly.
+/// Waits until this replica starts leaving, then notifies all members repeatedly. The next leader must know it from its first
+/// moment, or it would allow another drain.
 pub(crate) async fn announce_leaving(local: Arc<LocalReplica>, leaving: Arc<LeavingReplicas>) {
     let mut leaves = leaving.here.subscribe();
     if leaves.wait_for(|leaves| *leaves).await.is_err() {
         return;
     }
     loop {
-        let leader = local.leader().filter(|leader| *leader != local.id);
-        if let Some(Ok(mut client)) = leader.map(|leader| local.gateway_of(leader)) {
-            let message = pb::LeavingRequest { header: leader.map(|leader| local.peers.header(leader)) };
-            let answer = timeout(ANSWER_TIMEOUT, client.leaving(message)).await;
-            tracing::trace!(?answer, "notified the leader that this replica is shutting down");
-        }
+        let notices = local.other_members().into_iter().filter_map(|(id, _)| {
+            let (mut client, header) = (local.gateway_of(id).ok()?, Some(local.peers.header(id)));
+            Some(async move { timeout(ANSWER_TIMEOUT, client.leaving(pb::LeavingRequest { header })).await })
+        });
+        join_all(notices).await;
         sleep(REPEAT).await;
     }
 }

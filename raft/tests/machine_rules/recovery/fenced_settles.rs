@@ -128,8 +128,7 @@ fn a_late_receipt_removes_the_settle_intent_of_the_invoice_that_it_replaces() {
     old.add_waiting(1);
     old.hold(1, hold_part(1, 1, 1000));
     let (mut new, _) = Restore { takeover: Some(takeover()), ..Restore::backup_of(&old) }.start_unconnected();
-    // A backup differs from the state only in the settle intents.
-    let has_intent = |new: &MachineHarness| new.state.for_backup() != new.state;
+    let has_intent = |new: &MachineHarness| new.state.clone().forget_settle_requests();
     new.settle_with(1, None, Some(preimage(1)), true);
     assert!(has_intent(&new));
 

@@ -17,7 +17,7 @@ fn a_backup_file_keeps_applications_and_owners() {
     let frames = BackupFrames::of(&cell(&world), [7; 32], BackupLabel::default(), 1, 0);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), frames.flat_map(Result::unwrap).collect::<Vec<u8>>()).unwrap();
-    assert!(inspect(file.path()).unwrap().state == world.state);
+    assert!(inspect(file.path(), None).unwrap().state == world.state);
 }
 
 #[test]

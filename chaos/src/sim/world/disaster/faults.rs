@@ -56,7 +56,7 @@ pub(super) struct FaultPlan {
     enabled: Vec<Fault>,
     journal: Option<JournalFault>,
     /// The nodes for which a restore may report a gap.
-    damaged: BTreeSet<NodePubkey>,
+    pub(super) damaged: BTreeSet<NodePubkey>,
     /// The nodes whose proxy crashed, until the cluster has had the time to bring their journals up to date.
     crashed: BTreeSet<NodePubkey>,
     /// Whether the current cluster has had that time at least once. It can repair a journal only from its own cursor.
@@ -65,6 +65,8 @@ pub(super) struct FaultPlan {
     pub(super) may_lack_internal: bool,
     /// Whether [`Fault::WipeProxy`] has happened.
     pub(super) is_wiped: bool,
+    /// Whether a nearly full volume has shortened the copies of the Raft log.
+    pub(super) was_nearly_full: bool,
     /// The last time at which a process or a link was down.
     disturbed_at: SimTime,
 }
@@ -83,7 +85,7 @@ impl FaultPlan {
             Some(Lost)
         } else if Disaster::delays_journal(seed) {
             Some(Unreachable)
-        } else if Disaster::outlasts_expiry(seed) {
+        } else if Disaster::outlasts_expiry(seed) || Disaster::restarts_everything(seed) {
             None
         } else if Disaster::rolls_back(seed) {
             enabled.extend((rng.random() && !lnds[0].is_cln()).then_some(Fault::WipeProxy));
@@ -278,8 +280,11 @@ impl Disaster {
         self.stop_old_majority();
         let is_first = self.shop.history().restores == 0;
         let is_healthy = self.now.since(self.faults.disturbed_at) > CATCH_UP && self.faults.journal.is_none();
-        let has_copies =
-            is_first && is_healthy && !self.faults.is_wiped && self.config.keep_logs >= super::LONG_LOG;
+        let has_copies = is_first
+            && is_healthy
+            && !self.faults.is_wiped
+            && !self.faults.was_nearly_full
+            && self.config.keep_logs >= super::LONG_LOG;
         self.old.copied = self.entry_due_in_copies().filter(|_| has_copies);
         let how = self.crash_kind();
         self.log(format_args!("all replicas are lost ({how:?})"));

@@ -1,6 +1,6 @@
 //! The operator, who takes backups, restores one of them, and accepts the gaps.
 
-use super::{Disaster, SharedReplicaConfig};
+use super::{Disaster, FrontNodeConfig, SharedReplicaConfig};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostClock;
 use crate::sim::lnd::SimLndConnector;
@@ -12,7 +12,7 @@ use mux_raft::backup::{
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
 use mux_raft::machine::{Command, State};
-use mux_raft::types::ReplicaId;
+use mux_raft::types::{BackupKey, ReplicaId};
 use muxd_server::restore::{JournalSources, Recovered, RecoveryOptions};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -29,6 +29,19 @@ pub(super) struct Backup {
     was_restored: bool,
 }
 
+fn sources(fronts: &FrontNodeConfig, net: Arc<SimLndConnector>) -> JournalSources<'_> {
+    let FrontNodeConfig { config, security, keys, .. } = fronts;
+    JournalSources {
+        check_files: None,
+        links: &config.links,
+        security,
+        net,
+        keys,
+        keyring: None,
+        copies: &[],
+    }
+}
+
 impl Disaster {
     /// Saves the state of any running replica, which may lag behind.
     pub(super) fn take_backup(&mut self) -> Result<(), String> {
@@ -37,7 +50,8 @@ impl Disaster {
         let Some((id, running)) = running.choose(&mut self.rng) else { return Ok(()) };
         let (cluster_id, now_ms) = (self.fronts.config.api.cluster_id, HostClock::wall_at(self.now));
         let frames =
-            BackupFrames::of(running.replica.state(), cluster_id, BackupLabel::default(), *id, now_ms);
+            BackupFrames::of(running.replica.state(), cluster_id, BackupLabel::default(), *id, now_ms)
+                .sealed(&self.backup_key());
         let frames =
             frames.collect::<Result<Vec<_>, _>>().map_err(|error| format!("a backup failed: {error}"))?;
         let path = self.dir.join(format!("backup-{}", self.backups.len()));
@@ -49,13 +63,46 @@ impl Disaster {
         Ok(())
     }
 
-    /// Returns the number of a random backup, often the newest or one that was restored before.
-    pub(super) fn choose_backup(&mut self) -> usize {
-        match (self.backups.iter().position(|one| one.was_restored), self.rng.random_range(0..3)) {
+    fn backup_key(&self) -> BackupKey {
+        self.fronts.keys.journal().for_backups()
+    }
+
+    /// Adds the newest base of the proxies to the backups. Fails if they lack one although the lost cluster was healthy.
+    fn take_base(&mut self, is_after_rollback: bool) -> Result<(), String> {
+        let (fronts, net, dir) = (
+            Arc::clone(&self.fronts),
+            self.connector(),
+            self.dir.join(format!("bases-{}", self.backups.len())),
+        );
+        std::fs::create_dir(&dir).map_err(|error| error.to_string())?;
+        let save = async move { sources(&fronts, net).save_base(&dir, u64::MAX).await };
+        let path = match self.call("the base", Box::pin(save))? {
+            Ok(path) => path,
+            Err(_) if self.old.copied.is_none() => return Ok(()),
+            Err(error) => return Err(format!("the proxies of a healthy cluster have no base: {error}")),
+        };
+        let state = inspect(&path, Some(&self.backup_key())).map_err(|error| error.to_string())?.state;
+        self.coverage.met(Condition::BaseRestored);
+        self.backups.push(Backup {
+            path,
+            is_of_restored_cluster: state.generation() > 0,
+            is_after_rollback,
+            was_restored: false,
+        });
+        Ok(())
+    }
+
+    /// Returns the number of a random backup, often the newest, the proxies' base or one that was restored before.
+    pub(super) fn choose_backup(&mut self) -> Result<usize, String> {
+        if self.rng.random_ratio(1, 4) {
+            self.take_base(Self::rolls_back(self.config.seed))?;
+            return Ok(self.backups.len() - 1);
+        }
+        Ok(match (self.backups.iter().position(|one| one.was_restored), self.rng.random_range(0..3)) {
             (Some(same), 0) => same,
             (_, 1) => self.backups.len() - 1,
             _ => self.rng.random_range(0..self.backups.len()),
-        }
+        })
     }
 
     /// Starts a new cluster from a backup.
@@ -123,7 +170,9 @@ impl Disaster {
 
     /// Tries to restore the first backup while the cluster runs.
     pub(super) fn restore_by_mistake(&mut self) -> Result<(), String> {
-        let mut state = inspect(&self.backups[0].path).map_err(|error| error.to_string())?.state;
+        let mut state = inspect(&self.backups[0].path, Some(&self.backup_key()))
+            .map_err(|error| error.to_string())?
+            .state;
         let replay = ReplayLimit { index: 0, ..ReplayLimit::NONE };
         let options =
             RecoveryOptions { void_open: false, replay, is_dry_run: false, refuses_running_cluster: true };
@@ -148,15 +197,14 @@ impl Disaster {
     ) -> Result<(Recovered, Vec<RestoreGap>), RestoreError> {
         let host = &self.hosts[0];
         let plan = RestorePlan {
-            backup: backup.to_owned(),
             data_dir: host.data_dir(),
             cluster_id: self.fronts.config.api.cluster_id,
             replica: host.id(),
             address: host.address(),
-            void_open: options.void_open,
         };
         let (engine, archive, mut found) = (host.disk().engine(), host.disk().archive(), None);
-        let verified = VerifiedBackup::new(&plan.backup)?;
+        let (backup, key) = (backup.to_owned(), self.backup_key());
+        let verified = VerifiedBackup::new(&backup, Some(&key))?;
         restore_members((&plan, &[]), &verified, (&*engine, &*archive), &mut |state, archive, _| {
             let recovered = self.recover_state(state, Arc::clone(archive), options)?;
             let report = &recovered.payments;
@@ -169,6 +217,10 @@ impl Disaster {
         Ok(found.expect("a restore that succeeds has converted the state"))
     }
 
+    fn connector(&self) -> Arc<SimLndConnector> {
+        Arc::new(SimLndConnector::new(self.port.clone(), Arc::clone(&self.fronts.macaroons)))
+    }
+
     /// Runs the steps that call the proxies on the clients' host.
     fn recover_state(
         &mut self,
@@ -178,19 +230,10 @@ impl Disaster {
     ) -> Result<Recovered, RestoreError> {
         let (fronts, mut own, mut rng) =
             (Arc::clone(&self.fronts), state.clone(), StdRng::from_rng(&mut self.rng));
-        let net = Arc::new(SimLndConnector::new(self.port.clone(), Arc::clone(&fronts.macaroons)));
+        let net = self.connector();
         let clock = self.clients.clock().expect("the clients' host never crashes").clone();
         let recover = async move {
-            let sources = JournalSources {
-                check_files: None,
-                links: &fronts.config.links,
-                security: &fronts.security,
-                net,
-                keys: &fronts.keys,
-                keyring: None,
-                copies: &[],
-            };
-            let recovered = sources
+            let recovered = sources(&fronts, net)
                 .recover((&mut own, &*archive, None), options, (&clock, &mut rng), &mut |_, _| Ok(()))
                 .await;
             (own, recovered)

@@ -83,7 +83,7 @@ impl Disaster {
         Ok(())
     }
 
-    fn serves(&self) -> bool {
+    pub(super) fn serves(&self) -> bool {
         self.leader().is_some_and(|leader| leader.status.borrow().quorum)
     }
 

@@ -59,7 +59,7 @@ impl TestCluster {
         }
     }
 
-    fn journal_of(&self, lnd: usize) -> PathBuf {
+    pub(super) fn journal_of(&self, lnd: usize) -> PathBuf {
         self.cluster.dir().join(format!("proxy-{}-firewall/journal", ["alice", "bob"][lnd]))
     }
 

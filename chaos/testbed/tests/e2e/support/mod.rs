@@ -55,6 +55,12 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
+    pub fn backup_key(&self) -> mux_raft::types::BackupKey {
+        let seed =
+            muxd_lightning::keys::ClusterSeed::load(&self.cluster.replicas[0].dir.join("seed")).unwrap();
+        muxd_lightning::keys::ClusterKeys::derive(&seed).journal().for_backups()
+    }
+
     pub async fn start(change: impl FnOnce(&mut ClusterOptions)) -> Self {
         let permit = cluster_permit().await;
         let began = std::time::Instant::now();

@@ -93,7 +93,7 @@ impl Context {
             | Command::DeleteInvoice { hash } => self.require_invoice(*hash).await,
             _ => {
                 self.consensus.read_barrier().await?;
-                self.read_cluster(|state| check_privileged(state, id, command))
+                self.read_cluster(|state| check_privileged(state, id, command.base()))
             }
         }
     }

@@ -1,6 +1,6 @@
 //! `mux.v1.JoinService`.
 
-use super::{access, check, cltv_delta, configured, find, link_config, policy, pubkey};
+use super::{access, await_state, check, cltv_delta, configured, find, link_config, policy, pubkey};
 use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline, fresh_request};
 use crate::handlers::error::ApiError;
@@ -86,7 +86,7 @@ pub(in crate::handlers) async fn join(
         .joined
         .get()
         .ok_or_else(|| ApiError::Precondition("this server stores no macaroons".into()))?;
-    context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    await_state(context, &node).await?;
     let has_paying = paying.is_some();
     let dropped = find(context, &node).and_then(|known| dropped_endpoints(&known, &request));
     let prepared = prepare(context, node, request, (is_budget_admin, paying)).await?;

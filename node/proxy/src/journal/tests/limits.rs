@@ -36,7 +36,7 @@ async fn on_a_nearly_full_volume_only_the_raft_log_copy_removes_records() {
     for (limits, gives_way) in [(SMALL, false), (SMALL.for_log(SMALL.bytes), true)] {
         let (proxy, disk) = TestJournal::in_use(limits).await;
         let total = disk.list().unwrap().values().sum::<u64>() + SMALL.bytes / 2;
-        disk.0.lock().total_bytes = Some(total);
+        disk.0.lock().volume_bytes = Some((total, 0));
         for time_ms in 1..=15 {
             proxy.settle(Some(record(time_ms))).await;
         }
@@ -46,18 +46,52 @@ async fn on_a_nearly_full_volume_only_the_raft_log_copy_removes_records() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_expire_only_while_a_replica_is_attached() {
+async fn the_newest_record_stays_however_long_the_volume_is_nearly_full() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default().for_log(1 << 30)).await;
+    disk.0.lock().volume_bytes = Some((100, 100));
+    for time_ms in 1..=3 {
+        assert_eq!(proxy.write(time_ms).await.write_error, "");
+        for _ in 0..3 {
+            disk.advance(Duration::from_hours(48));
+            assert_eq!(proxy.read(0).await, [time_ms]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_expire_only_after_a_backup_and_while_a_replica_is_attached() {
     let (proxy, disk) = TestJournal::in_use(SMALL).await;
-    assert!(!proxy.write(10).await.needs_backup);
-    disk.0.lock().now_ms = SMALL.age_ms / 2 + 1;
-    assert!(proxy.status().await.needs_backup);
+    for time_ms in [10, 20, 30] {
+        proxy.write(time_ms).await;
+        disk.advance(Duration::from_millis(2 * SMALL.age_ms));
+    }
+    assert_eq!((proxy.read(0).await, proxy.status().await.needs_backup), (vec![10, 20, 30], false));
     proxy.journal.set_attached_replicas(0);
-    disk.0.lock().now_ms = SMALL.age_ms * 2;
-    assert_eq!(proxy.read(0).await, [10]);
+    proxy.journal.update(UpdateJournalRequest { backup_time_ms: 15, ..Default::default() }).await.unwrap();
+    assert_eq!(proxy.read(0).await, [10, 20, 30]);
     proxy.journal.set_attached_replicas(1);
-    assert_eq!((proxy.read(0).await, proxy.gaps().await), (vec![], vec![(Kind::Pruned, 10)]));
+    assert_eq!((proxy.read(0).await, proxy.gaps().await), (vec![20, 30], vec![(Kind::Pruned, 10)]));
     let status = proxy.after_power_cut(&disk).await.status().await;
-    assert!(status.needs_backup && status.cursor == "10");
+    assert!(!status.needs_backup && status.cursor == "30");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_base_covers_a_hole_unless_the_operator_has_an_older_backup() {
+    let (proxy, disk) = TestJournal::in_use(SMALL.for_log(SMALL.bytes)).await;
+    let needs = async |proxy: &TestJournal| {
+        let status = proxy.status().await;
+        (status.needs_base, status.needs_backup)
+    };
+    assert_eq!(needs(&proxy).await, (true, false));
+    proxy.journal.change(|queue| queue.add_skipped(20));
+    assert_eq!(needs(&proxy).await, (true, true));
+    proxy.journal.change(|queue| queue.set_base(21));
+    assert_eq!(needs(&proxy).await, (false, false));
+    proxy.crash().await;
+    let proxy = TestJournal::start(disk, SMALL.for_log(SMALL.bytes));
+    assert_eq!(needs(&proxy).await, (false, false));
+    proxy.journal.update(UpdateJournalRequest { backup_time_ms: 15, ..Default::default() }).await.unwrap();
+    assert_eq!(needs(&proxy).await, (false, true));
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,9 +15,6 @@ use tokio::time::{Instant, sleep};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval for a node without a proxy, at which only the suspension is updated.
-const ABSENT_INTERVAL: Duration = Duration::from_secs(10);
-
 /// How long a refusal counts if the proxy has not repeated it.
 const WAITING_REMEMBERED: Duration = Duration::from_secs(60);
 
@@ -116,8 +113,7 @@ pub(in crate::link) async fn follow_fence(
     loop {
         // The link reports a proxy that does not respond.
         let _ = ask_fence(source, client, alias, view).await;
-        let is_absent = matches!(*view.read(), FenceView::Absent);
-        sleep(if is_absent { ABSENT_INTERVAL } else { INTERVAL }).await;
+        sleep(INTERVAL).await;
     }
 }
 
@@ -143,7 +139,9 @@ pub(super) async fn ask_fence(
     let answer = client.check_fence(request).await;
     match &answer {
         Ok(Some(status)) => {
-            if status.verdict() == Verdict::Superseded {
+            if status.verdict() == Verdict::Superseded
+                && consensus.state().read(|state| state.has_used(&source.node))
+            {
                 let reason = format!(
                     "this cluster is fenced: a restored cluster has taken over {alias}, so use that cluster"
                 );

@@ -1,34 +1,34 @@
 //! Compares the cluster's history with the newest heads that a proxy keeps.
 //!
-//! The heads are in the last receipts and the last chunks of the Raft log. Replicas seal those, so a proxy can withhold a head,
-//! but cannot invent one. The journals' cursors are not sealed: they say where to read, and can stop only their own link.
+//! The heads are in the last records of its journals. Replicas seal those, so a proxy can withhold a head, but cannot invent one. The
+//! cursors are not sealed: they say where to read, and can stop only their own link.
 
 use super::cursor::{Cursor, tail_ms};
 use super::fence::{FenceView, ask_fence};
 use super::{JournalError, JournalView, ReceiptSource};
-use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
-use mux_raft::backup::LogChunk;
-use mux_raft::machine::State;
+use mux_proto::mux::proxy::v1::{CheckFenceRequest, FenceStatus, SealedRecord, fence_status::Verdict};
+use mux_raft::backup::{BasePiece, LogChunk};
 use mux_raft::machine::history::Head;
 use mux_raft::machine::receipt::JournalRecord;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::suspension::MarkCause;
 use mux_raft::types::NodePubkey;
 use muxd_common::time::format_ms;
-use muxd_front_node::{LndClient, LndError};
+use muxd_front_node::{Dialer, LndClient, LndError};
 use muxd_lightning::keys::JournalKey;
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+/// The pause after a comparison, and after a failed one.
+const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(200);
-
-/// How long a journal may stay unreadable before its cursor alone is compared. A sick disk must not stop payments.
-const READ_WAIT: Duration = Duration::from_secs(5);
 
 const UNPROVEN: &str = "the node is not used, because its journal's position is beyond this cluster's, and no sealed record \
      shows why. Restore a backup if the replicas' data was rolled back. Otherwise stop the proxy, and delete its journal directory";
+
+const OF_RESTORED: &str = "its proxy has served a restored copy of this cluster. If that was a rehearsal, stop the copy and the \
+     proxy, delete the proxy's journal directory, and start the proxy again. Otherwise use the restored cluster";
 
 /// What a proxy has shown, if it gave no reason to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +37,6 @@ pub(in crate::link) enum Evidence {
     Head,
     /// Nothing, although the node has a journal or may have one at another endpoint.
     NoHead,
-    /// Nothing yet, because the journal's records could not be read.
-    Unread,
     /// The node has no journal.
     NoJournal,
 }
@@ -51,122 +49,140 @@ pub(in crate::link) struct Comparison {
     pub(in crate::link) evidence: Evidence,
 }
 
-/// Returns the latest head of each generation and term in the last records of a proxy's journals.
-pub(super) async fn newest_heads(
-    client: &LndClient,
-    (key, node): (&JournalKey, &NodePubkey),
-    receipts: &JournalStatus,
-    log: Option<&JournalStatus>,
-) -> Result<Vec<Head>, LndError> {
-    let written_ms = |status: &JournalStatus| tail_ms(&status.cursor, key);
-    let mut newest = BTreeMap::new();
-    for (is_log, time_ms) in [(false, written_ms(receipts)), (true, log.and_then(written_ms))] {
-        let mut reader = match time_ms {
-            None => continue,
-            Some(time_ms) if is_log => client.read_log(time_ms).await?,
-            Some(time_ms) => client.read_journal(time_ms).await?,
-        };
-        loop {
-            let message = reader.message().await?;
-            for head in message.records.iter().filter_map(|sealed| head_of(key, node, sealed)) {
-                let term = (head.origin.generation, head.last_command.map(|last| last.id));
-                let known = newest.entry(term).or_insert(head);
-                if known.origin < head.origin {
-                    *known = head;
+/// The ends of a proxy's receipt journal and of its copy of the Raft log.
+#[derive(Default)]
+pub(super) struct Tails {
+    pub(super) heads: Vec<Head>,
+    cursors: [Option<Cursor>; 2],
+}
+
+impl Tails {
+    /// A read is the only call that a proxy always answers from its files, even while it starts.
+    pub(super) async fn read(
+        client: &LndClient,
+        key: &JournalKey,
+        node: &NodePubkey,
+    ) -> Result<Self, LndError> {
+        let read = async |is_log: bool, since_ms: u64| {
+            let opened =
+                if is_log { client.read_log(since_ms).await } else { client.read_journal(since_ms).await };
+            let (mut reader, mut heads) = (opened?, Vec::new());
+            loop {
+                let message = reader.message().await?;
+                heads.extend(message.records.iter().filter_map(|sealed| head_of(key, node, sealed)));
+                if let Some(status) = message.status {
+                    return Ok::<_, LndError>((heads, status.cursor));
                 }
             }
-            if message.status.is_some() {
-                break;
-            }
-        }
+        };
+        let tail = async |is_log| {
+            let since_ms = tail_ms(&read(is_log, u64::MAX).await?.1, key);
+            if let Some(since_ms) = since_ms { read(is_log, since_ms).await } else { Ok(Default::default()) }
+        };
+        let (receipts, log) = tokio::try_join!(Box::pin(tail(false)), Box::pin(tail(true)))?;
+        Ok(Self {
+            cursors: [&receipts.1, &log.1].map(|one| Cursor::decode(one, key)),
+            heads: [receipts.0, log.0].concat(),
+        })
     }
-    Ok(newest.into_values().collect())
 }
 
 fn head_of(key: &JournalKey, node: &NodePubkey, sealed: &SealedRecord) -> Option<Head> {
-    match key.open(node, sealed) {
-        Some(JournalRecord::Receipt(receipt)) => Some(receipt.head()),
-        Some(_) => None,
-        None => Some(LogChunk::decode(&key.open_log(node, sealed)?)?.head(sealed.time_ms)),
+    if let Some(JournalRecord::Receipt(receipt)) = key.open(node, sealed) {
+        return Some(receipt.head());
+    }
+    match key.open_log(node, sealed) {
+        Some(chunk) => Some(LogChunk::decode(&chunk)?.head(sealed.time_ms)),
+        None => Some(BasePiece::decode(&key.open_base(node, sealed)?)?.head),
     }
 }
 
-/// Returns whether the head shows that the cluster lacks data. A restored cluster reads the journals of other generations instead,
-/// and one that an operator has resumed ignores them.
-fn is_lacking(state: &State, head: &Head, revision: u64) -> bool {
-    (head.origin.generation == state.generation() || (state.generation() == 0 && revision == 0))
-        && !state.has_reached(head)
-        && !planted(Mutant::HeadNotCompared)
-}
-
-/// Compares the proxy on a new connection, after each change of the suspension, and when a writer asks for it. Never returns.
-pub(in crate::link) async fn keep_compared(
-    source: &ReceiptSource,
-    client: &LndClient,
-    (alias, fence): (&str, &RwLock<FenceView>),
-    publish: &(dyn Fn(JournalView) + Sync),
-) {
-    let (mut suspension, mut compared) =
-        (source.consensus.state().suspension().subscribe(), source.compared.subscribe());
-    let mut comparer = Comparer { source, client, alias, fence, failing_since: None };
-    loop {
-        let (revision, is_marked) = {
-            let own = suspension.borrow_and_update();
-            (own.record.revision, own.record.mark.is_some())
-        };
-        let done =
-            compared.borrow_and_update().filter(|done| done.revision == revision).map(|done| done.evidence);
-        if done == Some(Evidence::Unread) && !is_marked {
-            sleep(READ_WAIT).await;
-        } else if is_marked || done.is_some() {
-            tokio::select! {
-                biased;
-                _ = suspension.changed() => {}
-                _ = compared.changed() => {}
-            }
-            continue;
-        }
-        match Box::pin(comparer.compare(revision)).await {
-            Ok(evidence) => {
-                source.compared.send_replace(evidence.map(|evidence| Comparison { revision, evidence }));
-            }
-            // The loss of the quorum has its own alarm.
-            Err(JournalError::Consensus(_)) => sleep(RETRY).await,
-            Err(error) => {
-                publish(JournalView::Failing(error.to_string()));
-                sleep(RETRY).await;
-            }
-        }
-    }
-}
-
-struct Comparer<'a> {
-    source: &'a ReceiptSource,
-    client: &'a LndClient,
-    alias: &'a str,
-    fence: &'a RwLock<FenceView>,
-    /// Since when the proxy has responded without sending its records.
-    failing_since: Option<Instant>,
+/// Compares the cluster with the proxy of one connection.
+pub(in crate::link) struct Comparer<'a> {
+    pub(in crate::link) source: &'a ReceiptSource,
+    pub(in crate::link) dialer: &'a Dialer,
+    pub(in crate::link) client: &'a LndClient,
+    pub(in crate::link) alias: &'a str,
 }
 
 impl Comparer<'_> {
-    /// Returns `None` if the cluster is suspended, or the revision has changed.
-    async fn compare(&mut self, revision: u64) -> Result<Option<Evidence>, JournalError> {
-        let (source, consensus) = (self.source, &self.source.consensus);
-        let Some(key) = source.key.as_ref().filter(|_| self.client.is_shared()) else {
-            return Ok(Some(source.without_journal()));
-        };
-        let log = ask_fence(source, self.client, self.alias, self.fence).await?.and_then(|status| status.log);
-        let Some((receipts, heads)) = self.read(key, log.as_ref()).await? else {
-            return Ok(Some(source.without_journal()));
+    /// Compares until the proxy has shown a head at the present revision of the suspension. Never returns.
+    pub(in crate::link) async fn keep_compared(
+        self,
+        view: &RwLock<FenceView>,
+        publish: &(dyn Fn(JournalView) + Sync),
+    ) {
+        let (source, suspension) = (self.source, self.source.consensus.state().suspension());
+        loop {
+            let (revision, mut pause) = (suspension.revision(), INTERVAL);
+            let is_done = source
+                .compared
+                .borrow()
+                .is_some_and(|done| done.revision == revision && done.evidence != Evidence::NoHead);
+            if !is_done && suspension.mark().is_none() {
+                let compare = async {
+                    self.compare(ask_fence(source, self.client, self.alias, view).await?, revision).await
+                };
+                match Box::pin(compare).await {
+                    Ok(evidence) => drop(
+                        source
+                            .compared
+                            .send_replace(evidence.map(|evidence| Comparison { revision, evidence })),
+                    ),
+                    // The loss of the quorum has its own alarm.
+                    Err(JournalError::Consensus(_)) => pause = RETRY,
+                    Err(error) => {
+                        if matches!(error, JournalError::Refused(_)) {
+                            source.compare_again();
+                        } else {
+                            pause = RETRY;
+                        }
+                        publish(JournalView::Failing(error.to_string()));
+                    }
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Returns `None` if the comparison has suspended the cluster.
+    pub(in crate::link) async fn compare_once(self, revision: u64) -> Result<Option<Evidence>, JournalError> {
+        self.compare(self.client.check_fence(CheckFenceRequest::default()).await?, revision).await
+    }
+
+    async fn compare(
+        &self,
+        fence: Option<FenceStatus>,
+        revision: u64,
+    ) -> Result<Option<Evidence>, JournalError> {
+        let (source, cell, fence) = (self.source, self.source.consensus.state(), fence.unwrap_or_default());
+        let Some(key) = &source.key else { return Ok(Some(source.without_journal())) };
+        let read = async |client: &LndClient| Box::pin(Tails::read(client, key, &source.node)).await;
+        let Tails { mut heads, cursors: [receipts, log] } =
+            if fence.log.is_some() { read(self.client).await? } else { Tails::default() };
+        // After a failover of LND, only the proxy of the former leader has a recent head.
+        for endpoint in (0..self.dialer.endpoint_count())
+            .filter(|_| source.can_bypass && cell.suspension().awaits_proxies())
+        {
+            let other = async { read(&self.dialer.connect_to_proxy(endpoint).await.ok()??).await.ok() };
+            heads.extend(
+                timeout(2 * INTERVAL, Box::pin(other))
+                    .await
+                    .into_iter()
+                    .flatten()
+                    .flat_map(|tails| tails.heads),
+            );
+        }
+        let (generation, is_used) = cell.read(|state| (state.generation(), state.has_used(&source.node)));
+        // A restored cluster reads the journals of other generations instead, and one that an operator has resumed ignores them.
+        let counts = |head: &&Head| {
+            head.origin.generation == generation || (is_used && generation == 0 && revision == 0)
         };
         let lacking = || {
-            consensus
-                .state()
-                .read(|state| heads.iter().flatten().find(|head| is_lacking(state, head, revision)).copied())
+            let lacking =
+                cell.read(|state| heads.iter().filter(counts).find(|head| !state.has_reached(head)));
+            lacking.filter(|_| !planted(Mutant::HeadNotCompared))
         };
-        let [receipts, log] =
-            [Some(&receipts), log.as_ref()].map(|status| Cursor::decode(&status?.cursor, key));
         let has_reached_cursors = || {
             source.look_up(move |cell| {
                 let has_log = cell.read(|state| !log.is_some_and(|cursor| cursor.is_beyond_log(state)));
@@ -176,49 +192,31 @@ impl Comparer<'_> {
         };
         if (lacking().is_some() || !has_reached_cursors().await?) && !planted(Mutant::HeadWithoutBarrier) {
             // This replica may only be lagging.
-            consensus.unconfirmed_read_barrier().await?;
+            source.consensus.unconfirmed_read_barrier().await?;
         }
         if let Some(head) = lacking() {
-            let date_ms = consensus.state().read(|state| state.calendar().date(head.origin.time_ms));
+            let (alias, date) =
+                (self.alias, format_ms(cell.read(|state| state.calendar().date(head.origin.time_ms))));
             let reason = format!(
-                "this cluster's data is outdated: the proxy of {} has records of {}, which the replicas lack",
-                self.alias,
-                format_ms(date_ms)
+                "this cluster's data is outdated: the proxy of {alias} has records of {date}, which the replicas lack"
             );
-            consensus.state().suspension().suspend(revision, MarkCause::Outdated, reason);
+            cell.suspension().suspend(revision, MarkCause::Outdated, reason);
             return Ok(None);
+        }
+        let has_later = fence.verdict() == Verdict::Conflicting
+            || heads.iter().any(|head| head.origin.generation > generation);
+        if fence.verdict() == Verdict::Superseded || (has_later && !is_used) {
+            return if cell.suspension().mark().is_some() {
+                Ok(None)
+            } else {
+                Err(JournalError::Refused(OF_RESTORED))
+            };
         }
         if !has_reached_cursors().await? {
             return Err(JournalError::Refused(UNPROVEN));
         }
-        let generation = consensus.state().read(State::generation);
-        let Some(heads) = heads else { return Ok(Some(Evidence::Unread)) };
+        let without_head = if fence.log.is_some() { Evidence::NoHead } else { source.without_journal() };
         let has_head = heads.iter().any(|head| head.origin.generation == generation);
-        Ok(Some(if has_head { Evidence::Head } else { Evidence::NoHead }))
-    }
-
-    /// Returns the status of the receipt journal and the heads, as far as they can be read, or `None` if there is no journal.
-    async fn read(
-        &mut self,
-        key: &JournalKey,
-        log: Option<&JournalStatus>,
-    ) -> Result<Option<(JournalStatus, Option<Vec<Head>>)>, JournalError> {
-        let mut receipts = JournalStatus::default();
-        let read = async {
-            let Some(status) = self.client.update_journal(UpdateJournalRequest::default()).await? else {
-                return Ok(None);
-            };
-            receipts = status;
-            newest_heads(self.client, (key, &self.source.node), &receipts, log).await.map(Some)
-        };
-        let since = self.failing_since.take().unwrap_or_else(Instant::now);
-        match timeout(READ_WAIT, Box::pin(read)).await {
-            Ok(Ok(heads)) => Ok(heads.map(|heads| (receipts, Some(heads)))),
-            Ok(Err(error)) if since.elapsed() < READ_WAIT => {
-                self.failing_since = Some(since);
-                Err(JournalError::Proxy(error))
-            }
-            Ok(Err(_)) | Err(_) => Ok(Some((receipts, None))),
-        }
+        Ok(Some(if has_head { Evidence::Head } else { without_head }))
     }
 }

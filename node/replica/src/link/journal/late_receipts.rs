@@ -1,11 +1,11 @@
 //! Reads the receipts of earlier generations into a running cluster.
 
 use super::gaps::{gap_cause, gap_matters, is_late_bootstrap};
-use super::heads::newest_heads;
+use super::heads::Tails;
 use super::proof::{KnownHtlcs, is_provable};
 use super::{JournalError, ReceiptSource};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use mux_proto::mux::proxy::v1::{AppendLogRequest, JournalGap, JournalStatus, journal_gap::Kind};
+use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, journal_gap::Kind};
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::backup::{ABANDONED_BRANCH, OVERLAP_MS};
 use mux_raft::consensus::StateCell;
@@ -96,17 +96,16 @@ impl<'a> LateReader<'a> {
         if !(gaps.is_empty() || gaps.iter().all(|gap| is_provable(gap)) && self.is_complete().await?) {
             self.causes.extend(gaps.into_iter().map(gap_cause));
         }
-        if self.is_of_abandoned_branch(&status).await? {
+        if self.is_of_abandoned_branch().await? {
             self.causes.insert(ABANDONED_BRANCH);
         }
         self.finish().await
     }
 
     /// Returns whether the proxy has a head that is older than the restored state, and not in its history.
-    async fn is_of_abandoned_branch(&self, receipts: &JournalStatus) -> Result<bool, JournalError> {
+    async fn is_of_abandoned_branch(&self) -> Result<bool, JournalError> {
         let Some(key) = &self.source.key else { return Ok(false) };
-        let log = self.client.append_log(AppendLogRequest::default()).await.ok();
-        let heads = newest_heads(self.client, (key, &self.source.node), receipts, log.as_ref()).await?;
+        let heads = Box::pin(Tails::read(self.client, key, &self.source.node)).await?.heads;
         let is_earlier = |head: &&Head| {
             head.origin.generation == self.parent.generation && head.origin.time_ms < self.parent.time_ms
         };

@@ -74,7 +74,7 @@ pub(crate) async fn is_replayable(views: impl Iterator<Item = FrontNodeView>, en
     .await
 }
 
-/// Returns whether a restore could replay this copy alone from the last backup to its end.
+/// Returns whether a restore could replay this copy alone from the last backup, or else its base, to its end.
 pub(crate) fn is_whole(copy: &JournalStatus) -> bool {
     holes(copy).next().is_none() && copy.write_error.is_empty() && copy.volatile_reason.is_empty()
 }
@@ -108,11 +108,11 @@ pub fn excuse_late_copies(copies: Vec<(&mut JournalStatus, bool)>) {
     }
 }
 
-/// Returns the places after the last backup at which a replay of this copy would end. No backup covers an open gap.
+/// Returns the places after the last backup, or else the base, at which a replay of this copy would end. No backup covers an open gap.
 fn holes(copy: &JournalStatus) -> impl Iterator<Item = &JournalGap> {
     copy.gaps.iter().filter(|gap| {
         matches!(gap.kind(), Kind::Pruned | Kind::Damaged | Kind::Skipped)
-            && (gap.covered_after_ms == 0 || gap.covered_after_ms > copy.backup_time_ms)
+            && (gap.covered_after_ms == 0 || gap.covered_after_ms > copy.backup_time_ms.max(copy.covered_ms))
     })
 }
 
@@ -187,6 +187,7 @@ impl LogWriter<'_> {
             last_index,
             skipped_until_ms: if is_skipping { chunk.first_time_ms().unwrap_or(time_ms) } else { 0 },
             close_gaps: None,
+            base_time_ms: (stored == 0).then_some(0),
         }
     }
 }

@@ -170,6 +170,13 @@ impl State {
         self.recovery.lineage.front_nodes.contains(node)
     }
 
+    /// Returns whether this history has used a front node that it still has. Only there does another generation concern it: any
+    /// other node may have served a rehearsal.
+    #[must_use]
+    pub fn has_used(&self, node: &NodePubkey) -> bool {
+        self.front_node(node).is_some_and(|front| front.last_session > 0 || self.is_known_to_restore(node))
+    }
+
     /// Returns whether every outgoing payment that the restore may lack has a signed tag.
     #[must_use]
     pub fn lacks_only_signed_payments(&self) -> bool {

@@ -17,8 +17,8 @@ pub struct TlsIssuers(pub [[u8; 8]; 2]);
 pub(in crate::machine) struct IssuerHistory {
     /// The issuers for Raft and for the API, in the order in which replicas began to use them.
     used: [Vec<[u8; 8]>; 2],
-    /// Whether no recovery file has been written since an issuer followed another.
-    is_file_outdated: bool,
+    /// Whether no recovery file has been written since an issuer or a credential key followed another.
+    pub(in crate::machine) is_file_outdated: bool,
 }
 
 impl IssuerHistory {
@@ -55,7 +55,7 @@ impl State {
         self.recovery.issuers.are_current(replicas)
     }
 
-    /// Returns whether TLS keys were replaced after the last recovery file was written.
+    /// Returns whether keys were replaced after the last recovery file was written.
     #[must_use]
     pub fn is_recovery_file_outdated(&self) -> bool {
         self.recovery.issuers.is_file_outdated

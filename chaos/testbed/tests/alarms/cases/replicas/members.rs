@@ -82,7 +82,8 @@ fn restore_with_another_state_on_the_third_replica(world: &TestCluster, backup: 
     let keys = ClusterKeys::derive(&security.seed(&config).unwrap());
     let cluster_id = keys.cluster_id(&config.cluster.name, config.cluster.network);
     let source: PathBuf = backup.to_owned();
-    let verified = VerifiedBackup::new(&source).unwrap();
+    let key = keys.journal().for_backups();
+    let verified = VerifiedBackup::new(&source, Some(&key)).unwrap();
     // Each call of `begin_anew` changes the state's hash.
     for (dir, calls, users) in [("sound", 1, 0..2), ("corrupted", 2, 2..3)] {
         let mut members = Vec::new();
@@ -91,8 +92,7 @@ fn restore_with_another_state_on_the_third_replica(world: &TestCluster, backup: 
             members.push(RestoredMember { replica: one.id, address, data_dir });
         }
         let RestoredMember { replica, address, data_dir } = members[0].clone();
-        let plan =
-            RestorePlan { backup: source.clone(), data_dir, cluster_id, replica, address, void_open: false };
+        let plan = RestorePlan { data_dir, cluster_id, replica, address };
         let engines = SledEngine::opener();
         restore_members((&plan, &members[1..]), &verified, (&engines, &DiskArchives), &mut |state, _, _| {
             (0..calls).for_each(|_| state.begin_anew());

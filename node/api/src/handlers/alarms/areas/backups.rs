@@ -52,8 +52,7 @@ entries! {
 pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_restore))),
     Check::Cluster(|context, _| {
-        let summary =
-            "A restore would bring replaced TLS keys back, because no recovery file has been written since.";
+        let summary = "A restore would lack the current keys, because no recovery file has been written since they were replaced.";
         let is_outdated = context.read_cluster(State::is_recovery_file_outdated);
         Vec::from_iter(is_outdated.then(|| RECOVERY_FILE_OUTDATED.raise(summary.into())))
     }),
@@ -99,8 +98,10 @@ fn of_age(backup_ms: Option<u64>, since_ms: u64, now_ms: u64, interval_ms: Optio
 
 /// A new cluster raises no alarm for a day, but it has not passed the check either.
 fn absent() -> Finding {
-    BACKUP_ABSENT
-        .raise("A restore may be impossible, because no verified backup has been recorded yet.".into())
+    BACKUP_ABSENT.raise(
+        "A restore depends on the proxies' disks alone, because no verified backup has been recorded yet."
+            .into(),
+    )
 }
 
 pub(in crate::handlers) fn of_restore(state: &State) -> Option<Finding> {

@@ -84,7 +84,9 @@ fn of_links(context: &Context) -> Vec<Finding> {
         let FenceView::Present(status) = &mut view.fence else { return None };
         Some((status.log.as_mut()?, is_live(view.node)))
     });
-    excuse_late_copies(copies.collect());
+    // Without a backup, each proxy must be enough for a restore.
+    let has_backup = context.last_backup_ms() != Some(0);
+    excuse_late_copies(copies.filter(|_| has_backup).collect());
     for view in views {
         let journal = of_journal(&view.alias, &view.journal, can_bypass(view.node));
         let all = of_fence(&view.alias, &view.fence).into_iter().chain(journal);
@@ -93,7 +95,8 @@ fn of_links(context: &Context) -> Vec<Finding> {
             matches!(view.journal, JournalView::Failing(_)) && (view.is_changing || view.is_failing);
         for finding in all {
             let is_expected = (is_excused && finding.is(&JOURNAL_FAILING))
-                || (may_be_excused_soon && finding.is(&JOURNAL_NEEDS_BACKUP));
+                || ((may_be_excused_soon || (view.is_changing && !has_backup))
+                    && finding.is(&JOURNAL_NEEDS_BACKUP));
             found.push(finding.about(Label::Node, &view.alias).expected(is_expected));
         }
     }
@@ -156,17 +159,22 @@ fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
         }
     }
     let log = status.log.as_ref()?;
-    let (problem, remedy) = if !log.write_error.is_empty() {
-        ("cannot be written", JOURNAL_FAILING.remedy)
-    } else if log.needs_backup {
-        ("has a hole, or is reaching its limit, since the last verified backup", TAKE_BACKUP)
-    } else {
-        return None;
+    let loss = if log.backup_time_ms == 0 { "be impossible" } else { "recover only received payments" };
+    let raise = |problem: &str| {
+        JOURNAL_NEEDS_BACKUP
+            .raise(format!("A restore may {loss}, because the copy of the Raft log at {alias} {problem}."))
     };
-    let summary = format!(
-        "A restore may recover only received payments, because the copy of the Raft log at {alias} {problem}."
+    if !log.write_error.is_empty() {
+        return Some(raise("cannot be written").detail(&log.write_error).remedy(JOURNAL_FAILING.remedy));
+    }
+    let limit = format!(
+        "journal.max_log_size_mib and the volume's free space leave it {} KiB",
+        log.limit_bytes >> 10
     );
-    Some(JOURNAL_NEEDS_BACKUP.raise(summary).detail(&log.write_error).remedy(remedy))
+    let limit = if log.limit_bytes == 0 { "" } else { &limit };
+    log.needs_backup.then(|| {
+        raise("has a hole, or is reaching its limit, and no verified backup covers that").detail(limit)
+    })
 }
 
 fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Finding> {

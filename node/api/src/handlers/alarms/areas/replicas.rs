@@ -7,6 +7,7 @@ use mux_proto::mux::v1::ReplicaOverview;
 use mux_raft::consensus::HandshakeFailure;
 use mux_raft::machine::State;
 use mux_raft::suspension::AWAITS_PROXIES;
+use muxd_replica::link::{FrontNodeView, JournalView, LinkStatus};
 
 entries! {
     // The query also fires while a cluster that should exist reports no metrics. The alert keeps itself firing while the
@@ -153,7 +154,7 @@ fn of_quorum(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
     } else if waits == AWAITS_PROXIES {
         raise("it does not know yet whether its data is the newest")
             .detail(&waits)
-            .remedy("Start a front node with its proxy.")
+            .remedy("Start a front node with its proxy. If its certificate, address or macaroon has changed, repeat its `muxcli front-node join`.")
     } else if let Some(reason) = context.consensus.suspension() {
         raise(&reason).remedy("If two clusters use the node, stop the one that you do not want.")
     } else if let Some(failure) = facts.handshakes.values().min() {
@@ -171,7 +172,28 @@ fn of_quorum(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
             "If the quorum cannot return by then, restore from this replica: see \"A majority of the disks\" in the runbook.",
         )
     });
-    [finding].into_iter().chain(deadline).chain([CLUSTER_UNCHECKED.raise(summary.into())]).collect()
+    let links = if waits == AWAITS_PROXIES { of_awaited_links(context) } else { Vec::new() };
+    [finding]
+        .into_iter()
+        .chain(links)
+        .chain(deadline)
+        .chain([CLUSTER_UNCHECKED.raise(summary.into())])
+        .collect()
+}
+
+/// Says why each front node's proxy has not confirmed the cluster's data.
+fn of_awaited_links(context: &Context) -> Vec<Finding> {
+    let Some(links) = context.running_links.get() else { return Vec::new() };
+    let explain = |(status, view): (LinkStatus, FrontNodeView)| {
+        let why = match (status.last_error, view.journal, view.client) {
+            (Some(error), ..) | (None, JournalView::Failing(error), _) => error,
+            (None, _, Some(_)) => "it has shown no record of this cluster".into(),
+            (None, _, None) => "the replica is still connecting".into(),
+        };
+        let summary = format!("The proxy of {} has not confirmed the cluster's data.", view.alias);
+        NO_QUORUM.raise(summary).detail(&why).remedy("Correct the error in the detail line.")
+    };
+    links.status().into_iter().zip(links.views()).map(explain).collect()
 }
 
 fn earliest_hold_deadline(state: &State) -> Option<u32> {
