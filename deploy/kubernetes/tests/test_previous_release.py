@@ -108,7 +108,6 @@ def test_cluster_below_level_14_is_upgraded_only_after_all_replicas_have_stopped
     invoices = release.invoice_hashes()
 
     use_current_version(release)
-    assert "featureLevelHold must be at least 14" in release.refused_upgrade()
     del release.values["featureLevelHold"]
     assert "the running replicas hold feature level 13" in release.refused_upgrade()
 

@@ -141,15 +141,15 @@ pub const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/SaveBackup", OPERATE).post("/mux/v1/backup").without_quorum().long_lived(),
     rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),
     rpc("/mux.v1.ClusterService/ConfirmBackup", OPERATE).without_quorum(),
-    rpc("/mux.v1.JoinService/JoinFrontNode", OPERATE),
+    rpc("/mux.v1.JoinService/JoinFrontNode", OPERATE).repairs_link(),
     rpc("/mux.v1.DefinitionService/GetDefinition", OVERVIEW).without_quorum(),
     rpc("/mux.v1.DefinitionService/UpdateDefinition", OPERATE),
     budget_admin("/mux.v1.DefinitionService/SetWebhookNetworks"),
-    budget_admin("/mux.v1.DefinitionService/JoinPayingNode"),
+    budget_admin("/mux.v1.DefinitionService/JoinPayingNode").repairs_link(),
     budget_admin("/mux.v1.DefinitionService/SetSending"),
-    budget_admin("/mux.v1.DefinitionService/AddFrontNodeAsBudgetAdmin"),
+    budget_admin("/mux.v1.DefinitionService/AddFrontNodeAsBudgetAdmin").repairs_link(),
     budget_admin("/mux.v1.DefinitionService/ReconcileNamedPayers"),
-    rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
+    rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE).repairs_link(),
     granted(Administration, "/mux.v1.ClusterService/SetFrontNodeMode", OPERATE)
         .post("/mux/v1/front-node/mode"),
     rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
@@ -291,6 +291,8 @@ pub struct Rpc {
     is_always_audited: bool,
     /// False if the RPC can succeed without a quorum, at least with some arguments.
     pub(crate) needs_quorum: bool,
+    /// True if a cluster that waits for its proxies may need the RPC to reach one.
+    pub(crate) is_link_repair: bool,
     /// True if a call can stay open indefinitely, so that a revocation must end it.
     pub(crate) is_long_lived: bool,
     /// True if the response has a macaroon or a webhook's secret, which a credential of the previous key must not get.
@@ -368,6 +370,7 @@ const fn open(path: &'static str) -> Rpc {
         is_limited: true,
         is_always_audited: false,
         needs_quorum: false,
+        is_link_repair: false,
         is_long_lived: false,
         is_issuing: false,
         is_large_list: false,
@@ -391,6 +394,10 @@ impl Rpc {
 
     const fn without_quorum(self) -> Self {
         Self { needs_quorum: false, ..self }
+    }
+
+    const fn repairs_link(self) -> Self {
+        Self { is_link_repair: true, ..self }
     }
 
     const fn long_lived(self) -> Self {

@@ -324,7 +324,8 @@ pub(crate) async fn restore(world: &mut TestCluster, backup: &Path, in_doubt: us
     assert!(refused.code == Some(64) && refused.err.contains("is not empty"), "{refused:?}");
     std::fs::remove_dir_all(&data).unwrap();
     let done = world.cluster.muxd(&command).await.unwrap();
-    assert!(done.done() && done.out.contains(&format!("Undetermined HTLCs: {in_doubt};")), "{done:?}");
+    assert_eq!(done.code, Some(3), "{done:?}");
+    assert!(done.out.contains(&format!("Undetermined HTLCs: {in_doubt};")), "{done:?}");
     assert!(done.out.contains("revoked later are valid again"), "{done:?}");
     world.cluster.restart_replica(0).unwrap();
 }

@@ -2,6 +2,7 @@
 //!
 //! Each application has its own [`Context`], which reads and changes only what the application owns.
 
+mod derived;
 mod disk_space;
 mod ownership;
 

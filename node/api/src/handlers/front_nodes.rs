@@ -142,13 +142,13 @@ pub(super) async fn remove_front_node(
         );
         return Err(ApiError::Precondition(why).into());
     }
-    let command = context.read_cluster(|state| {
+    let remove = |state: &State| {
         if !request.force {
             Dependents::of(state, context.scope(), &node).check_removal()?;
         }
-        Ok::<_, ApiError>(state.unless_changed(Command::RemoveFrontNode { node, force: request.force }))
-    })?;
-    context.submit(command, fresh_request(), deadline).await?;
+        Ok(Command::RemoveFrontNode { node, force: request.force })
+    };
+    context.submit_derived(remove, deadline).await?;
     let open =
         context.read_cluster(|state| state.invoice_counts().get(&InvoiceState::Open).copied().unwrap_or(0));
     tracing::info!(front_node = %node.short(), force = request.force, unresolved, open_invoices = open, "front node removed");

@@ -19,11 +19,8 @@ pub(super) async fn update_settings(
         return Err(ApiError::Invalid("the request contains no settings".into()).into());
     };
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let (current, settings, command) = context.read_cluster(|state| {
-        let settings = changed(state.settings().clone(), &changes)?;
-        let command = state.unless_changed(Command::Configure(settings.clone()));
-        Ok::<_, ApiError>((state.settings().clone(), settings, command))
-    })?;
+    let current = context.read_cluster(|state| state.settings().clone());
+    let settings = changed(current.clone(), &changes)?;
     // Propose this setting only if it changed. A client may send back the unchanged value, and that must succeed even
     // if the cluster's feature level does not support the command yet.
     if let Some(enabled) = changes.lnd_settled_at_decision
@@ -39,7 +36,8 @@ pub(super) async fn update_settings(
         tracing::info!(enabled, "changed the setting internal_payments");
     }
     if settings != current || changes.keep_finished_ms.is_none() {
-        context.submit(command, fresh_request(), deadline).await?;
+        let configure = |state: &State| changed(state.settings().clone(), &changes).map(Command::Configure);
+        context.submit_derived(configure, deadline).await?;
         tracing::info!(settings = to_proto(&settings).detail(), "changed the cluster settings");
     }
     if let Some(keep_ms) = changes.keep_finished_ms {

@@ -11,7 +11,7 @@ use mux_proto::mux::raft::v1::{RelayResponse, ReportRequest};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::webhook_service_server::WebhookService;
 use mux_raft::machine::applications::{ApplicationCommand, NewWebhook, PaymentDeliveries};
-use mux_raft::machine::{Command, DeadLetter, Rejection, Reply, ScopedState, Webhook};
+use mux_raft::machine::{Command, DeadLetter, Rejection, Reply, ScopedState, State, Webhook};
 use mux_raft::types::{ApplicationId, ReplicaId, Scope};
 use muxd_replica::audit;
 use muxd_replica::webhook::{Change, ConnectionPool, Message, Sender, SigningKey, Target};
@@ -107,16 +107,16 @@ impl WebhookService for Webhooks {
         if payments == Some(true) && deliveries.is_none() {
             context.submit(switch(true), fresh_request(), deadline).await?;
         }
-        let command = context.read_cluster(|state| {
+        let put = |state: &State| {
             let current = state.webhook(id).unwrap_or(&found);
-            state.unless_changed(Command::PutWebhook {
+            Ok(Command::PutWebhook {
                 id: Some(id),
-                url: url.unwrap_or_else(|| current.url.clone()),
-                description: description.unwrap_or_else(|| current.description.clone()),
+                url: url.as_ref().unwrap_or(&current.url).clone(),
+                description: description.as_ref().unwrap_or(&current.description).clone(),
                 active: paused.map_or(current.active, |paused| !paused),
             })
-        });
-        context.submit(command, fresh_request(), deadline).await?;
+        };
+        context.submit_derived(put, deadline).await?;
         if payments == Some(false) && deliveries.is_some() {
             context.submit(switch(false), fresh_request(), deadline).await?;
         }

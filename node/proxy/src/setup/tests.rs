@@ -61,7 +61,7 @@ async fn a_second_run_keeps_edits_ports_credentials_and_the_host() {
     let with_host = SetupOptions { host: Some("carol.example".to_owned()), ..options.clone() };
     let (second, remote) = run(&with_host, dir.path()).await.unwrap();
     assert!(second.needs_reload);
-    assert_eq!(fs::read_to_string(&first.config).unwrap(), edited.replacen("127.0.0.1", "0.0.0.0", 1));
+    assert_eq!(fs::read_to_string(&first.config).unwrap(), edited.replacen("127.0.0.1", "[::]", 1));
     assert_eq!((&remote.ports, &remote.macaroon), (&local.ports, &local.macaroon));
     fs::remove_file(&first.join_file).unwrap();
     assert_eq!(run(&options, dir.path()).await.unwrap().1, remote);

@@ -112,7 +112,13 @@ impl Revocations {
 
     /// Waits at most `limit` until the applied state is current enough for the call.
     async fn catch_up(&self, key: RevocableKey, rpc: Option<&Rpc>, limit: Duration) -> Result<(), Status> {
-        if self.is_revocable(key) {
+        if rpc.is_some_and(|rpc| rpc.is_link_repair)
+            && self.consensus.state().suspension().get().is_comparing()
+        {
+            // The call has an effect only once a proxy has confirmed this very state.
+            let barrier = self.consensus.unconfirmed_read_barrier().await;
+            barrier.map(drop).map_err(|why| Status::unavailable(why.to_string()))
+        } else if self.is_revocable(key) {
             let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
             self.catch_up_for_revocation(needs_quorum, limit).await.map_err(|why| cannot_check(&why))
         } else if rpc.is_some_and(Rpc::is_write) {

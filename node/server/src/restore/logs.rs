@@ -68,9 +68,10 @@ impl JournalSources<'_> {
         };
         self.read_copies(&empty, 0, &mut add).await?;
         if let Some((file, generation)) = base.finish() {
-            let fronts = self.fronts(&empty);
+            let (fronts, newest) =
+                (self.fronts(&empty), generations.values().copied().fold(generation, u64::max));
             let aliases = |order| {
-                let nodes = generations.iter().filter(|(_, last)| (*last).cmp(&generation) == order);
+                let nodes = generations.iter().filter(|(_, last)| (*last).cmp(&newest) == order);
                 nodes
                     .filter_map(|(node, _)| Some(fronts.get(node)?.alias.as_str()))
                     .collect::<Vec<_>>()

@@ -96,6 +96,24 @@ async fn update_settings_changes_only_the_given_fields() {
 }
 
 #[tokio::test]
+async fn concurrent_updates_of_different_settings_all_take_effect() {
+    let server = Server::start().await;
+    let client = server.cluster().await;
+    let update = async |changes| {
+        let request = UpdateSettingsRequest { settings: Some(changes) };
+        client.clone().update_settings(request).await.unwrap().into_inner().settings.unwrap()
+    };
+    for value in 9..20_u32 {
+        tokio::join!(
+            update(Settings { mpp_timeout_ms: Some(value.into()), ..Default::default() }),
+            update(Settings { max_parts_per_set: Some(value), ..Default::default() })
+        );
+        let after = update(Settings::default()).await;
+        assert_eq!((after.mpp_timeout_ms, after.max_parts_per_set), (Some(value.into()), Some(value)));
+    }
+}
+
+#[tokio::test]
 async fn the_status_reports_front_nodes_members_and_invoice_counts() {
     let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     server.add_and_pay().await;

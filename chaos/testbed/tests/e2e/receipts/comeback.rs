@@ -88,7 +88,7 @@ async fn a_waiting_cluster_names_a_renewed_certificate_and_accepts_the_join_that
     wait_until("doctor names the certificate", || async {
         let report = world.try_cli(0, &["doctor"]).await.out;
         let (_, rest) = report.split_once("The proxy of alice has not confirmed")?;
-        rest.lines().nth(1)?.contains("certificate").then_some(())
+        rest.lines().nth(2)?.contains("certificate").then_some(())
     })
     .await;
 

@@ -1,12 +1,12 @@
 //! Lists, changes and removes applications.
 
 use super::{commit, view};
-use crate::handlers::context::{Context, fresh_request};
+use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
 use crate::handlers::sending::budget_limits;
 use mux_proto::mux::v1;
 use mux_raft::machine::applications::ApplicationCommand;
-use mux_raft::machine::{Command, Rejection};
+use mux_raft::machine::{Command, Rejection, State};
 use mux_raft::types::ApplicationId;
 use muxd_replica::macaroon::REVOCATION_LEASE;
 use tokio::time::{Instant, sleep};
@@ -38,21 +38,17 @@ pub(super) async fn update(
     if !grant.is_disjoint(&deny) {
         return Err(ApiError::Invalid("a privilege cannot be both granted and denied".into()));
     }
-    let command =
-        context.read_cluster(|state| {
-            let mut settings = state.application(id)?.settings.clone();
-            settings.calls_per_second_max =
-                request.calls_per_second_max.map_or(settings.calls_per_second_max, view::limit);
-            settings.open_invoices_max =
-                request.open_invoices_max.map_or(settings.open_invoices_max, view::limit);
-            settings.privileges.extend(grant);
-            settings.privileges.retain(|privilege| !deny.contains(privilege));
-            Some(state.unless_changed(Command::Application(Box::new(ApplicationCommand::Configure {
-                id,
-                settings,
-            }))))
-        });
-    context.submit(command.ok_or(Rejection::UnknownApplication(id))?, fresh_request(), deadline).await?;
+    let configure = |state: &State| {
+        let mut settings = state.application(id).ok_or(Rejection::UnknownApplication(id))?.settings.clone();
+        settings.calls_per_second_max =
+            request.calls_per_second_max.map_or(settings.calls_per_second_max, view::limit);
+        settings.open_invoices_max =
+            request.open_invoices_max.map_or(settings.open_invoices_max, view::limit);
+        settings.privileges.extend(grant.clone());
+        settings.privileges.retain(|privilege| !deny.contains(privilege));
+        Ok(Command::Application(Box::new(ApplicationCommand::Configure { id, settings })))
+    };
+    context.submit_derived(configure, deadline).await?;
     // After the lease, every replica admits calls by the new settings.
     sleep(REVOCATION_LEASE).await;
     view::current(context, id)

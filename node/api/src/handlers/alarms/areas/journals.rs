@@ -89,7 +89,7 @@ fn of_links(context: &Context) -> Vec<Finding> {
     excuse_late_copies(copies.filter(|_| has_backup).collect());
     for view in views {
         let journal = of_journal(&view.alias, &view.journal, can_bypass(view.node));
-        let all = of_fence(&view.alias, &view.fence).into_iter().chain(journal);
+        let all = of_fence(&view.alias, &view.fence, has_backup).into_iter().chain(journal);
         // A proxy refuses the journal's calls during a reload, and while it lacks its node. The link reports that.
         let is_excused =
             matches!(view.journal, JournalView::Failing(_)) && (view.is_changing || view.is_failing);
@@ -139,7 +139,7 @@ fn unchecked(node: &ProbedNode) -> Option<Finding> {
     Some(finding.about(Label::Node, alias))
 }
 
-fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
+fn of_fence(alias: &str, fence: &FenceView, has_backup: bool) -> Option<Finding> {
     let FenceView::Present(status) = fence else { return None };
     match status.verdict() {
         Verdict::Current => {}
@@ -159,7 +159,7 @@ fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
         }
     }
     let log = status.log.as_ref()?;
-    let loss = if log.backup_time_ms == 0 { "be impossible" } else { "recover only received payments" };
+    let loss = if has_backup { "recover only received payments" } else { "be impossible" };
     let raise = |problem: &str| {
         JOURNAL_NEEDS_BACKUP
             .raise(format!("A restore may {loss}, because the copy of the Raft log at {alias} {problem}."))
@@ -173,7 +173,9 @@ fn of_fence(alias: &str, fence: &FenceView) -> Option<Finding> {
     );
     let limit = if log.limit_bytes == 0 { "" } else { &limit };
     log.needs_backup.then(|| {
-        raise("has a hole, or is reaching its limit, and no verified backup covers that").detail(limit)
+        raise("has a hole, or is reaching its limit, and no verified backup covers that")
+            .detail(limit)
+            .critical(!has_backup)
     })
 }
 
