@@ -191,7 +191,7 @@ mod slow {
         world.wait_base(ALICE).await;
         let what = Some(mux_proto::mux::v1::add_invoice_request::What::Description("x".repeat(600)));
         let request = AddInvoiceRequest { amount_msat: 1_000, what, ..Default::default() };
-        let report = wait_until("doctor fails", || async {
+        wait_until("the data outgrows the proxy", || async {
             for _ in 0..20 {
                 world.cluster.replicas[0].client.add_invoice(request.clone()).await.ok()?;
             }
@@ -199,7 +199,10 @@ mod slow {
                 .filter(|report| report.out.contains("may be impossible"))
         })
         .await;
-        assert!(!report.done() && report.out.contains("leave it 1024 KiB"), "{report:?}");
+        let fails = || async { Some(world.try_cli(0, &["doctor"]).await).filter(|report| !report.done()) };
+        let report = wait_until("doctor fails", fails).await;
+        let texts = ["CRITICAL MuxJournalNeedsBackup", "leave it 1024 KiB"];
+        assert!(texts.iter().all(|text| report.out.contains(text)), "{report:?}");
 
         world.step("nothing is lost yet");
         world.wait_copied(Path::new("")).await;
