@@ -68,6 +68,10 @@ async fn a_cluster_returns_after_a_late_proxy_and_a_renewed_certificate_and_need
             let joins = || async { network.cluster.muxcli(0, &join).await.ok()?.done().then_some(()) };
             wait_until("the join succeeds", joins).await;
         }
+        // After two restarts in quick succession, LND's peers do not reconnect.
+        for payer in &network.payers {
+            payer.connect(network.front(0)).await.unwrap();
+        }
         network.wait_channels().await;
         network.wait_ready().await;
     }
