@@ -147,7 +147,7 @@ pub const RPCS: &[Rpc] = &[
     budget_admin("/mux.v1.DefinitionService/SetWebhookNetworks"),
     budget_admin("/mux.v1.DefinitionService/JoinPayingNode").repairs_link(),
     budget_admin("/mux.v1.DefinitionService/SetSending"),
-    budget_admin("/mux.v1.DefinitionService/AddFrontNodeAsBudgetAdmin").repairs_link(),
+    budget_admin("/mux.v1.DefinitionService/AddFrontNodeAsBudgetAdmin"),
     budget_admin("/mux.v1.DefinitionService/ReconcileNamedPayers"),
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE).repairs_link(),
     granted(Administration, "/mux.v1.ClusterService/SetFrontNodeMode", OPERATE)

@@ -80,13 +80,21 @@ impl Context {
     /// Returns the time of the latest backup that this replica or a journal knows of, or 0. Returns `None` if this
     /// replica keeps no record.
     pub(super) fn last_backup_ms(&self) -> Option<u64> {
+        self.last_backup_since(self.read_cluster(|state| state.restored().map(|restored| restored.time_ms)))
+    }
+
+    /// Returns whether somebody may have saved a backup. A restore is no proof, because it can start from a proxy's base.
+    pub(super) fn may_have_backup(&self) -> bool {
+        self.last_backup_since(None) != Some(0)
+    }
+
+    fn last_backup_since(&self, restored_ms: Option<u64>) -> Option<u64> {
         let recorded_ms = *self.backup_record.get()?.backup_ms.lock();
         let views = self.running_links.get().map(Links::views).unwrap_or_default();
         let of_journals = views.iter().filter_map(|view| match &view.journal {
             JournalView::Present(status) => Some(status.backup_time_ms),
             _ => None,
         });
-        let restored_ms = self.read_cluster(|state| state.restored().map(|restored| restored.time_ms));
         let (calendar, latest_ms) = (self.calendar(), self.latest_backup_ms());
         let dates = of_journals.chain(restored_ms).map(|time_ms| calendar.date(time_ms)).chain([recorded_ms]);
         Some(dates.filter(|date_ms| *date_ms <= latest_ms).max().unwrap_or(0))

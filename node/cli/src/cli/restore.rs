@@ -46,8 +46,8 @@ pub(super) struct RestoreArgs {
     /// Replay the Raft log only until this time, such as 2026-03-31T12:00:00Z. Later received payments are still recovered.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     replay_until: Option<u64>,
-    /// Do not replay the Raft log. Received payments are still recovered.
-    #[arg(long, conflicts_with = "replay_until")]
+    /// Do not replay the Raft log on BACKUP. Received payments are still recovered.
+    #[arg(long, conflicts_with = "replay_until", requires = "backup")]
     no_replay: bool,
     /// Refuse new payments of all earlier invoices even if there is no gap, and cancel the open ones.
     #[arg(long)]

@@ -115,7 +115,7 @@ impl Revocations {
         if rpc.is_some_and(|rpc| rpc.is_link_repair)
             && self.consensus.state().suspension().get().is_comparing()
         {
-            // The call has an effect only once a proxy has confirmed this very state.
+            // The call reaches the Raft log only once a proxy has confirmed this state. Its caller could also resume the cluster.
             let barrier = self.consensus.unconfirmed_read_barrier().await;
             barrier.map(drop).map_err(|why| Status::unavailable(why.to_string()))
         } else if self.is_revocable(key) {

@@ -2,7 +2,7 @@
 
 use super::*;
 use mux_proto::lndsim::v1::RotateTlsCertRequest;
-use mux_testbed::cluster::NodeSource;
+use mux_testbed::cluster::{NodeSource, until};
 use muxd_front_node::{EndpointConfig, LocalLnd, TlsNet};
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
@@ -65,6 +65,8 @@ async fn the_recovery_file_a_later_join_file_and_one_proxy_restore_a_cluster_wit
     world.cluster.kill_replicas().await.unwrap();
     let refused = world.cluster.restore_from_file(Path::new(""), &[]).await.unwrap();
     assert!(refused.code == Some(64) && refused.err.contains("no proxy has a base"), "{refused:?}");
+    let unnamed = world.cluster.restore_from_file(Path::new(""), &["--no-replay"]).await.unwrap();
+    assert!(!unnamed.done() && unnamed.err.contains("<BACKUP>"), "{unnamed:?}");
     assert!(refused.err.contains("\n  alice (127.0.0.1:"), "{refused:?}");
     let restored = world.cluster.restore_from_file(Path::new(""), &["--join", &bob]).await.unwrap();
     assert!(restored.code == Some(3) && restored.out.contains("GAP alice"), "{restored:?}");
@@ -199,8 +201,9 @@ mod slow {
                 .filter(|report| report.out.contains("may be impossible"))
         })
         .await;
+        // For a minute, a new base could still be on its way.
         let fails = || async { Some(world.try_cli(0, &["doctor"]).await).filter(|report| !report.done()) };
-        let report = wait_until("doctor fails", fails).await;
+        let report = until("doctor fails", std::time::Duration::from_mins(2), fails).await.unwrap();
         let texts = ["CRITICAL MuxJournalNeedsBackup", "leave it 1024 KiB"];
         assert!(texts.iter().all(|text| report.out.contains(text)), "{report:?}");
 

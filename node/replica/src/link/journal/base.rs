@@ -19,8 +19,11 @@ const POLL: Duration = Duration::from_millis(200);
 /// The pause after a write, so that a sick disk is not kept busy.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// The pause after a base was too large. The proxy meanwhile asks for a backup.
-const TOO_LARGE_PAUSE: Duration = Duration::from_mins(10);
+/// The pause after a base was too large, or the disk too slow. The proxy meanwhile asks for a backup.
+const FAILED_PAUSE: Duration = Duration::from_mins(10);
+
+/// A slow disk still stores each attempt, so endless ones would displace the previous base.
+const ATTEMPTS_PER_PIECE: u32 = 3;
 
 /// The proxy asks for a new base at half of its limit. One that takes at most a quarter never displaces its predecessor early.
 const BASES_PER_LIMIT: u64 = 4;
@@ -72,7 +75,7 @@ async fn write(
         })
         .await?;
     if !fits {
-        return Ok(TOO_LARGE_PAUSE);
+        return Ok(FAILED_PAUSE);
     }
     let time_ms = frames.header().log_time_ms;
     let mut pieces = BasePiece::split(frames.sealed(&key.for_backups()));
@@ -81,19 +84,26 @@ async fn write(
         let Some(piece) = piece else { break };
         pieces = rest;
         let entries = Some(key.seal_base(&source.node, time_ms, piece.encode(), &mut rand::rng()));
-        // Only the piece is repeated, because starting over would keep a slow disk too busy to finish. A restore skips duplicates.
-        loop {
-            if !owns_link(source) {
-                return Ok(PAUSE);
-            }
-            let request = AppendLogRequest { entries: entries.clone(), ..Default::default() };
-            let gaps = client.append_log(request).await?.gaps;
-            if !gaps.iter().any(|gap| gap.kind() == Kind::WriteFailed && gap.covered_after_ms == 0) {
-                break;
-            }
-            sleep(PAUSE).await;
+        let request = AppendLogRequest { entries, ..Default::default() };
+        if !owns_link(source) {
+            return Ok(PAUSE);
+        }
+        if !append(client, request).await? {
+            return Ok(FAILED_PAUSE);
         }
     }
     client.append_log(AppendLogRequest { base_time_ms: Some(time_ms), ..Default::default() }).await?;
     Ok(PAUSE)
+}
+
+/// Returns whether the proxy has stored a piece. A restore skips duplicates.
+async fn append(client: &LndClient, request: AppendLogRequest) -> Result<bool, JournalError> {
+    for _ in 0..ATTEMPTS_PER_PIECE {
+        let gaps = client.append_log(request.clone()).await?.gaps;
+        if !gaps.iter().any(|gap| gap.kind() == Kind::WriteFailed && gap.covered_after_ms == 0) {
+            return Ok(true);
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(false)
 }

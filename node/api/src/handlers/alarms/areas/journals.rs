@@ -85,7 +85,7 @@ fn of_links(context: &Context) -> Vec<Finding> {
         Some((status.log.as_mut()?, is_live(view.node)))
     });
     // Without a backup, each proxy must be enough for a restore.
-    let has_backup = context.last_backup_ms() != Some(0);
+    let has_backup = context.may_have_backup();
     excuse_late_copies(copies.filter(|_| has_backup).collect());
     for view in views {
         let journal = of_journal(&view.alias, &view.journal, can_bypass(view.node));
@@ -93,9 +93,10 @@ fn of_links(context: &Context) -> Vec<Finding> {
         // A proxy refuses the journal's calls during a reload, and while it lacks its node. The link reports that.
         let is_excused =
             matches!(view.journal, JournalView::Failing(_)) && (view.is_changing || view.is_failing);
+        let is_base_due = matches!(&view.fence, FenceView::Present(status) if status.log.as_ref().is_some_and(|log| log.needs_base));
         for finding in all {
             let is_expected = (is_excused && finding.is(&JOURNAL_FAILING))
-                || ((may_be_excused_soon || (view.is_changing && !has_backup))
+                || ((may_be_excused_soon || (is_base_due && !has_backup))
                     && finding.is(&JOURNAL_NEEDS_BACKUP));
             found.push(finding.about(Label::Node, &view.alias).expected(is_expected));
         }
@@ -171,11 +172,12 @@ fn of_fence(alias: &str, fence: &FenceView, has_backup: bool) -> Option<Finding>
         "journal.max_log_size_mib and the volume's free space leave it {} KiB",
         log.limit_bytes >> 10
     );
+    // A proxy of version 0.10.0 reports no limit, and asks for a backup because of its records' age.
     let limit = if log.limit_bytes == 0 { "" } else { &limit };
     log.needs_backup.then(|| {
         raise("has a hole, or is reaching its limit, and no verified backup covers that")
             .detail(limit)
-            .critical(!has_backup)
+            .critical(!has_backup && !limit.is_empty())
     })
 }
 
