@@ -65,8 +65,8 @@ pub(super) fn an_invalid_certificate_file_raises_reload_fails() -> Case {
 pub(super) fn a_missed_key_rotation_raises_credential_key_missing() -> Case {
     Case::new("MuxCredentialKeyMissing")
         .options(|options| options.replicas = 3)
-        // The overlap of the rotation lasts.
-        .standing(&["MuxGuaranteeOff"])
+        // The overlap of the rotation lasts, and so does the need for a new recovery file.
+        .standing(&["MuxGuaranteeOff", "MuxRecoveryFileOutdated"])
         .cause(async |world| {
             world.cluster.replicas[2].process.terminate(SOON).await.unwrap();
             let dir = world.cluster_dir();
