@@ -103,13 +103,13 @@ async fn concurrent_updates_of_different_settings_all_take_effect() {
         let request = UpdateSettingsRequest { settings: Some(changes) };
         client.clone().update_settings(request).await.unwrap().into_inner().settings.unwrap()
     };
-    for value in 9..20_u32 {
+    for value in 9..20 {
         tokio::join!(
-            update(Settings { mpp_timeout_ms: Some(value.into()), ..Default::default() }),
+            update(Settings { margin_blocks: Some(value), ..Default::default() }),
             update(Settings { max_parts_per_set: Some(value), ..Default::default() })
         );
         let after = update(Settings::default()).await;
-        assert_eq!((after.mpp_timeout_ms, after.max_parts_per_set), (Some(value.into()), Some(value)));
+        assert_eq!((after.margin_blocks, after.max_parts_per_set), (Some(value), Some(value)));
     }
 }
 
