@@ -4,12 +4,25 @@ import { PHONE, alter, audit, click, go, sees, until, withDemo } from "./support
 
 /** The demo's actions that inject no fault. */
 const HARMLESS = ["start", "pay", "add_peer"];
+/** The alarms that the machine of the test can cause, for example with a nearly full disk. */
+const OF_MACHINE = ["MuxRoomEnds", "MuxSlow", "MuxJournalVolatile"];
 
 describe("the Overview under each of the demo's faults", () => {
   const demo = withDemo();
   const region = (page, name) => page.getByRole("region", { name, exact: true });
   const figure = (page, label) => page.locator(".tile", { hasText: label }).locator(".value");
   const picture = (page, name) => page.getByRole("img", { name }).waitFor();
+
+  /** Opens the Overview without the machine's alarms, and with the fields that `change` returns. */
+  async function overview(change = () => ({})) {
+    const page = await demo.page("invoices");
+    await alter(page, "overview", (json) => ({
+      alarms: json.alarms.filter(({ name }) => !OF_MACHINE.includes(name)),
+      ...change(json),
+    }));
+    await go(page, "overview");
+    return page;
+  }
 
   async function act(...actions) {
     for (const action of actions) {
@@ -106,30 +119,26 @@ describe("the Overview under each of the demo's faults", () => {
   });
 
   test("a new cluster has no alarm", async () => {
-    const page = await demo.page("overview");
-    // A nearly full disk raises one, for example. The message names it, which the other cases cannot.
+    const page = await overview();
+    // The message names the alarm, which the other cases cannot.
     await sees(page, "No alarm is active.").catch(async () => assert.fail(await region(page, "Alarms").innerText()));
   });
 
   test("what the replica could not check is shown neither as healthy nor as zero", async () => {
-    const page = await demo.page("overview");
-    await alter(page, "overview", ({ front_nodes: nodes }) => ({
+    const page = await overview(({ front_nodes: nodes }) => ({
       front_nodes: nodes.map((node) => ({ ...node, reachable_msat: undefined })),
       unchecked: [{ name: "MuxLiquidityUnchecked", summary: "The amount is unknown." }],
     }));
     await sees(page.locator(".verdict.warn"), "Some checks could not be made");
     await showsFigures(page, { ...HEALTHY, "Largest payment now": /^Unknown$/, "If a front node fails": /^Unknown$/ });
-    await page.unrouteAll({ behavior: "wait" });
   });
 
   test("an expected finding is no alarm", async () => {
-    const page = await demo.page("overview");
-    await alter(page, "overview", () => ({
+    const page = await overview(() => ({
       alarms: [{ name: "MuxVersionsDiffer", summary: "The versions differ.", expected: true, strict_only: true }],
     }));
     await sees(region(page, "Not checked"), "The versions differ.");
     await sees(page, "No alarm is active.");
-    await page.unrouteAll({ behavior: "wait" });
   });
 
   test("a proxy that is down looks different from a node that is, and each banner's words fit its colour", async () => {
@@ -137,8 +146,7 @@ describe("the Overview under each of the demo's faults", () => {
       ["proxy", /: Unknown, proxy down\./],
       ["node", /: Node down\./],
     ]) {
-      const page = await demo.page("overview");
-      await alter(page, "overview", ({ front_nodes: [first, ...others] }) => ({
+      const page = await overview(({ front_nodes: [first, ...others] }) => ({
         front_nodes: [{ ...first, healthy: false, link_owner: "0", standbys: [], has_proxy: true, outage }, ...others],
         alarms: [{ name: "MuxNoStream", critical: true, summary: "It cannot receive payments." }],
         receiving: { state: "degraded", text: "One front node is unhealthy." },
@@ -149,13 +157,12 @@ describe("the Overview under each of the demo's faults", () => {
       const titles = (tone) => page.locator(`.verdict.${tone} .title`).allInnerTexts();
       assert.deepEqual(await titles("warn"), ["Receiving is degraded"]);
       assert.deepEqual(await titles("bad"), ["Not sending payments", "Act now"]);
-      await page.unrouteAll({ behavior: "wait" });
     }
   });
 
   for (const [name, fault] of Object.entries(FAULTS)) {
     test(`${name}: an alarm names the fault, and the figures agree`, async (context) => {
-      const page = await demo.page("overview");
+      const page = await overview();
       await sees(page, "No alarm is active.");
       await showsFigures(page, HEALTHY);
       context.after(fault.repair);
@@ -170,7 +177,7 @@ describe("the Overview under each of the demo's faults", () => {
   test("a backup shows its age, and a new channel its balance", async () => {
     await demo.muxcli(["backup", "save", `${demo.dir}/backup`]);
     await act({ add_peer: "Bakery" }, { add_peer: "Butcher" });
-    const page = await demo.page("overview");
+    const page = await overview();
     await sees(figure(page, "Last backup"), /^\d+ s ago$/);
     await go(page, "front-nodes");
     await region(page, "Channels").getByRole("button", { name: "Show all" }).first().click();

@@ -130,7 +130,10 @@ export async function audit(page, name) {
 /** Changes the responses of a route, for states that take minutes or a restore to reach. */
 export function alter(page, route, change) {
   return page.route(new RegExp(`/mux/v1/${route}\\?`), async (request) => {
-    const json = await (await request.fetch()).json();
-    await request.fulfill({ json: { ...json, ...change(json) } });
+    // The replica may be down, or the page closed.
+    const response = await request.fetch().catch(() => undefined);
+    const json = await response?.json().catch(() => undefined);
+    if (!json) return request.abort();
+    await request.fulfill({ response, json: response.ok() ? { ...json, ...change(json) } : json });
   });
 }
