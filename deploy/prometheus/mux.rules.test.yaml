@@ -341,7 +341,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, namespace: a, severity: warning}
             exp_annotations:
-              summary: "mux: a webhook event has been undelivered for 10 minutes, or became a dead letter"
+              summary: "mux: a webhook event has been undelivered for 10 minutes, became a dead letter, or was missed"
               runbook_url: deploy/runbooks/MuxWebhookFails.md
       - {eval_time: 95m, alertname: MuxWebhookFails}
 

@@ -40,7 +40,7 @@ frontNodes: []
 #  - alias: alice                   # a node without a join file
 #    pubkey: 02...                  # identity_pubkey from `lncli getinfo`
 #    existingSecret: lnd-alice      # Secret with the keys mux.macaroon and tls.cert
-#    payingSecret: ""               # Secret with the key paying.macaroon; if set, the cluster may pay through this node
+#    payingSecret: ""               # Secret with the key paying.macaroon; lets the cluster pay here, within lndProxy.sending
 #    endpoints: [alice.example:10019]   # the proxy's port; without a proxy, LND's port 10009
 #    zone: ""                       # the LND node's zone; a replica in that zone is preferred for its stream
 #    feeBaseMsat: 0
@@ -142,9 +142,9 @@ podSecurityContext:
     type: RuntimeDefault
 
 scheduling:
-  # DoNotSchedule: a pod stays Pending unless the zones' replica counts differ by at most one. With only two zones, one zone holds
-  # two of the three replicas.
-  # ScheduleAnyway: use this if your Kubernetes nodes have no topology.kubernetes.io/zone label.
+  # DoNotSchedule: a pod stays Pending unless the zones' replica counts differ by at most one, and a new cluster starts only once
+  # its pods run in three zones.
+  # ScheduleAnyway: accepts that one zone holds a majority, and nodes without a topology.kubernetes.io/zone label.
   zoneSpread: DoNotSchedule
   # If true, two replicas never run on the same Kubernetes node.
   hostAntiAffinity: true
@@ -212,9 +212,8 @@ lndProxy:
   # The user id that LND runs as, and the name of the volume in LND's pod that contains LND's files.
   runAsUser: 1000
   volume: lnd
-  # The name of a persistent volume in LND's pod for the receipt journal and the firewall's files. It can be LND's own volume: the
-  # proxies mount only its directory mux-proxy, which runAsUser must be able to write to. By default, the journal is in
-  # mux-proxy/journal on LND's volume, and the firewall's files are in an emptyDir, which is lost with the pod.
+  # The persistent volume in LND's pod for the receipt journal and the firewall's files. Defaults to LND's volume. The proxies
+  # write only to its directory mux-proxy, which runAsUser must be able to write to.
   stateVolume: ""
   # LND's address for peers, as seen from inside its pod, such as 127.0.0.1:9736. Only BOLT 12 offers use it. It overrides
   # lnd.peer_address in proxy.toml, whose default port is 9735.
@@ -222,8 +221,8 @@ lndProxy:
   # The namespaces of the LND pods, in which monitoring.podMonitor looks for proxies. Defaults to the release's namespace.
   namespaces: []
   sending:
-    # Whether the proxies hold the macaroon that can pay, and cap the replicas' payments. The Secret mux-proxy then also needs the
-    # keys paying.macaroon, which permits SendPaymentV2, and tracking.macaroon, a copy of the replicas' macaroon from payingSecret.
+    # Whether the proxies hold the macaroon that can pay, and cap the replicas' payments, as payingSecret requires. The Secret
+    # mux-proxy then also needs the keys paying.macaroon, which permits SendPaymentV2, and tracking.macaroon, from payingSecret.
     enabled: false
     # The limits for one payment and for any 24 hours at each LND node, including fees. Both are required.
     paymentMaxSat: 0

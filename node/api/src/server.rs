@@ -182,7 +182,9 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
 /// Refuses an unserved RPC, or runs and audits the call. This is one layer, because each outer layer clones it.
 async fn serve(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    if let Some(refusal) = answer_elsewhere(&context, path).or_else(|| refuse_if_suspended(&context, path)) {
+    let refusal =
+        context.refuse_spent_token(request.extensions()).or_else(|| answer_elsewhere(&context, path));
+    if let Some(refusal) = refusal.or_else(|| refuse_if_suspended(&context, path)) {
         return refusal.into_http();
     }
     audit::log_action(request, next).await

@@ -130,15 +130,14 @@ struct CheckArgs {
 /// Arguments of `muxd init`. Lists have one value per replica, starting with replica 1.
 #[derive(Debug, Args)]
 struct InitArgs {
-    /// Directory for the cluster's files. It must be empty or not exist yet.
+    /// Directory for the cluster's files. It must be empty or not exist yet. Default with --kubernetes: the Secret's name.
     #[arg(long, value_name = "DIR", required_unless_present = "kubernetes")]
     dir: Option<PathBuf>,
     /// Join file from `muxd setup`, once per front node. The cluster uses the nodes' network, and avoids ports that are
     /// taken. The Helm chart takes join files as a Secret instead.
     #[arg(long, value_name = "FILE", conflicts_with = "kubernetes")]
     join: Vec<PathBuf>,
-    /// Print the Secret for the Helm chart, to pipe into `kubectl create -f -` or to seal. No files are written unless
-    /// --dir is set.
+    /// Also print the Secret for the Helm chart, to pipe into `kubectl create -f -` or to seal.
     #[arg(long)]
     kubernetes: bool,
     /// Namespace in which the chart will be installed. It is used for the Secret and for the Service names in the API
@@ -399,7 +398,7 @@ fn init(args: &InitArgs) -> anyhow::Result<()> {
     }
     if args.kubernetes {
         let name = SecretName { name: args.secret_name.clone(), namespace: Some(args.namespace.clone()) };
-        return kubernetes::init(plan, args.dir.is_some(), &name);
+        return kubernetes::init(plan, &name);
     }
     let fixed = FixedPorts {
         raft: !args.raft_address.is_empty() || !args.raft_listen.is_empty(),
@@ -412,7 +411,8 @@ fn init(args: &InitArgs) -> anyhow::Result<()> {
 }
 
 fn plan(args: &InitArgs) -> anyhow::Result<ClusterPlan> {
-    let mut plan = ClusterPlan::loopback(args.dir.clone().unwrap_or_default(), args.replicas);
+    let mut plan =
+        ClusterPlan::loopback(args.dir.clone().unwrap_or_else(|| (&args.secret_name).into()), args.replicas);
     plan.name.clone_from(&args.cluster_name);
     plan.network = args.network.unwrap_or(plan.network);
     if is_in_tilde(&plan.dir) {

@@ -1,10 +1,11 @@
 //! A plain HTTP server for metrics, probes and other small pages.
 
 use axum::Router;
+use axum::extract::connect_info::Connected;
 use axum::http::header::{CONNECTION, CONTENT_TYPE, HeaderValue};
 use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
-use axum::serve::Listener;
+use axum::serve::{IncomingStream, Listener};
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft_io::{ConnectionLimiter, InboundConnection};
 use std::net::SocketAddr;
@@ -52,6 +53,16 @@ impl Listener for LimitedListener {
     }
 }
 
+/// The address of a request's client, for `ConnectInfo`.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientAddress(pub Option<SocketAddr>);
+
+impl Connected<IncomingStream<'_, LimitedListener>> for ClientAddress {
+    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> Self {
+        Self(*stream.remote_addr())
+    }
+}
+
 /// A running HTTP server.
 pub struct HttpServer {
     address: SocketAddr,
@@ -76,8 +87,9 @@ impl HttpServer {
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
         let limiter = ConnectionLimiter::new(limit.0, limit.1, SILENCE_MAX);
+        let service = router.into_make_service_with_connect_info::<ClientAddress>();
         let serve =
-            axum::serve(LimitedListener { listener, limiter }, router).with_graceful_shutdown(stopped);
+            axum::serve(LimitedListener { listener, limiter }, service).with_graceful_shutdown(stopped);
         Ok(Self { address, stop, task: tokio::spawn(async move { serve.await }) })
     }
 

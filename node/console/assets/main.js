@@ -1,6 +1,6 @@
 // The frame around the pages: the login state, the navigation and the banner.
 
-import { ApiError, CODE, forgetToken, get, logIn, may, messageOf, session, token } from "./api.js";
+import { ApiError, CODE, forgetToken, get, logIn, may, messageOf, post, session, token } from "./api.js";
 import { focusSoon, h, mount, redraw } from "./dom.js";
 import { Live } from "./live.js";
 import { loginForm, loginView } from "./login.js";
@@ -122,6 +122,18 @@ function closePage() {
   document.querySelector("dialog")?.close();
 }
 
+/** Ends the session on the server. If that fails, the page keeps its token, so that the user can try again. */
+async function endSession() {
+  try {
+    await post("logout", {}, { idempotent: true });
+  } catch (error) {
+    if (!(error instanceof ApiError && error.code === CODE.UNAUTHENTICATED)) {
+      return notify(`The session has not ended: ${messageOf(error)}`, "warn");
+    }
+  }
+  logOut();
+}
+
 function logOut() {
   forgetToken();
   closePage();
@@ -224,7 +236,7 @@ function view() {
         {},
         replica !== "0" && h("span.muted", { id: "served-by" }, `via replica ${replica}`),
         button("◐", toggleTheme, { class: "quiet", "aria-label": "Switch between light and dark" }),
-        token() !== null && button("Log out", logOut, { class: "quiet" }),
+        token() !== null && button("Log out", endSession, { class: "quiet" }),
       ),
       h("nav", { "aria-label": "Pages" }, links),
     ),

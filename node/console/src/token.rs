@@ -1,18 +1,23 @@
 //! Login tickets and session tokens.
 //!
-//! A token is a macaroon, encrypted together with a purpose and an expiry time. The server stores nothing, so every
-//! holder of the key accepts it. It verifies the macaroon inside at every call, so permissions, caveats and revocations
-//! apply as they do to the macaroon itself.
+//! A token is a macaroon, encrypted together with a purpose and an expiry time. The server stores only the ids of spent
+//! tokens, so every holder of the key accepts the others. It verifies the macaroon inside at every call, so permissions,
+//! caveats and revocations apply as they do to the macaroon itself.
 //!
 //! The encoding is `PREFIX ‖ nonce ‖ ChaCha20-Poly1305(purpose ‖ expiry ‖ macaroon)`.
 
+use parking_lot::Mutex;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
+use std::collections::BTreeMap;
 use std::fmt;
 use zeroize::Zeroizing;
 
 /// The first bytes of a token. A macaroon starts with the byte 2.
 const PREFIX: &[u8] = b"console1";
+
+/// The maximum number of one owner's tokens in [`SpentHere`].
+const SPENT_MAX: usize = 1_000;
 
 /// What a token permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +29,12 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    /// Returns how long a spent token must be remembered. The clock that issued it may have been ahead.
+    #[must_use]
+    pub const fn keep_ms(self) -> u64 {
+        self.lifetime_ms() + 3_600_000
+    }
+
     const fn lifetime_ms(self) -> u64 {
         match self {
             Self::Ticket => 5 * 60_000,
@@ -44,6 +55,57 @@ pub enum TokenError {
     /// The session is too old.
     #[error("the session has expired: log in again")]
     SessionExpired,
+    /// The ticket was used, or the session was ended.
+    #[error("the login link was already used, or the session has ended: run `muxcli console` again")]
+    Spent,
+    /// No more tokens can be spent.
+    #[error("too many logins have ended recently: log in with a macaroon, and revoke it to end its sessions")]
+    TooMany,
+}
+
+/// A token's nonce.
+pub type TokenId = [u8; NONCE_LEN];
+
+/// Returns the id of a credential that is a token.
+#[must_use]
+pub fn id_of(sent: &[u8]) -> Option<TokenId> {
+    sent.strip_prefix(PREFIX)?.first_chunk().copied()
+}
+
+/// The spent tokens that only this process knows of, each with its owner and the time until which it is kept.
+#[derive(Default)]
+pub struct SpentHere(Mutex<BTreeMap<TokenId, (Option<u64>, u64)>>);
+
+impl SpentHere {
+    /// Remembers a token for `keep_ms`.
+    ///
+    /// # Errors
+    /// The token is spent already, or the list is full.
+    pub fn insert(
+        &self,
+        id: TokenId,
+        owner: Option<u64>,
+        now_ms: u64,
+        keep_ms: u64,
+    ) -> Result<(), TokenError> {
+        let mut all = self.0.lock();
+        all.retain(|_, (_, until_ms)| *until_ms > now_ms);
+        if all.values().filter(|(other, _)| *other == owner).count() >= SPENT_MAX {
+            return Err(TokenError::TooMany);
+        }
+        all.insert(id, (owner, now_ms.saturating_add(keep_ms))).map_or(Ok(()), |_| Err(TokenError::Spent))
+    }
+
+    /// Returns whether a token is spent.
+    #[must_use]
+    pub fn contains(&self, id: &TokenId) -> bool {
+        self.0.lock().contains_key(id)
+    }
+
+    /// Forgets a token.
+    pub fn remove(&self, id: &TokenId) {
+        self.0.lock().remove(id);
+    }
 }
 
 /// A new token.

@@ -7,7 +7,7 @@ use mux_machine::types::BlockHeight;
 /// (`lncfg.DefaultIncomingBroadcastDelta`). The cluster force-closes earlier, by the configured margin.
 pub(crate) const LND_BROADCAST_DELTA: BlockHeight = 16;
 
-/// The minimum margin in blocks for the protective force-close; a smaller setting is raised to it. With fewer than
+/// The minimum margin in blocks for the protective force-close. With fewer than
 /// [`LND_INTERCEPT_DELTA`] blocks left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be
 /// closed by then. Two extra blocks cover blocks that arrive in quick succession.
 pub const RESCUE_MARGIN_MIN: BlockHeight = LND_INTERCEPT_DELTA + 2 - LND_BROADCAST_DELTA;

@@ -13,7 +13,7 @@ use muxd_common::rest::fields;
 use muxd_common::rest::json::{HtmlEscaping, MessageDescriptors};
 use muxd_common::rest::refusal::{self, RestError};
 use muxd_console::files;
-use muxd_console::token::{Purpose, TokenKey};
+use muxd_console::token::{self, Purpose, SpentHere, TokenError, TokenKey};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use std::time::SystemTime;
 use tonic::Status;
 
 const LOGIN: &str = "ConsoleService/Login";
+const LOGOUT: &str = "ConsoleService/Logout";
 const SESSION: &str = "ConsoleService/GetSession";
 const RULES: &str = "FirewallService/GetFirewallRules";
 const STATUS: &str = "FirewallService/GetFirewallStatus";
@@ -29,8 +30,9 @@ const SLOTS: &str = "FirewallService/ListChannelSlots";
 const FORWARDS: &str = "FirewallService/ListForwards";
 
 /// The HTTP method, path and RPC of each route. They are the same as on a replica.
-const ROUTES: [(&str, &str, &str); 7] = [
+const ROUTES: [(&str, &str, &str); 8] = [
     ("POST", "/mux/v1/login", LOGIN),
+    ("POST", "/mux/v1/logout", LOGOUT),
     ("GET", "/mux/v1/session", SESSION),
     ("GET", "/mux/v1/firewall/rules", RULES),
     ("GET", "/mux/v1/firewall/status", STATUS),
@@ -43,13 +45,14 @@ struct Console {
     firewall: FirewallHandle,
     messages: MessageDescriptors,
     key: TokenKey,
+    ended: SpentHere,
 }
 
 /// Adds the console to the gRPC routes of the firewall.
 pub(super) fn with_console(routes: Router, firewall: FirewallHandle) -> Router {
     let messages = MessageDescriptors::new(&[]).expect("the built-in protobuf descriptors should be valid");
-    let console =
-        Arc::new(Console { firewall, messages, key: TokenKey::derive(&rand::random::<[u8; 32]>()) });
+    let key = TokenKey::derive(&rand::random::<[u8; 32]>());
+    let console = Arc::new(Console { firewall, messages, key, ended: SpentHere::default() });
     routes.fallback(async move |request: Request<Body>| console.respond(&request.into_parts().0).await)
 }
 
@@ -76,8 +79,11 @@ impl Console {
             u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(0);
         let sent = request.headers.get("grpc-metadata-macaroon").and_then(|value| hex::decode(value).ok());
         let sent = sent.ok_or_else(|| Status::unauthenticated("missing macaroon: send it in hexadecimal"))?;
-        let (macaroon, purpose) =
-            self.key.open(&sent, now_ms).map_err(|error| Status::unauthenticated(error.to_string()))?;
+        let refuse = |error: TokenError| Status::unauthenticated(error.to_string());
+        let ((macaroon, purpose), id) = (self.key.open(&sent, now_ms).map_err(refuse)?, token::id_of(&sent));
+        if id.is_some_and(|id| self.ended.contains(&id)) {
+            return Err(refuse(TokenError::Spent));
+        }
         let call = JsonCall { request, method: &method, macaroon: &macaroon };
         let output = match rpc {
             RULES => encoded(self.firewall.get_firewall_rules(call.request()?).await)?,
@@ -85,6 +91,12 @@ impl Console {
             PEERS => encoded(self.firewall.list_firewall_peers(call.request()?).await)?,
             SLOTS => encoded(self.firewall.list_channel_slots(call.request()?).await)?,
             FORWARDS => encoded(self.firewall.list_forwards(call.request()?).await)?,
+            LOGOUT => {
+                let ended =
+                    id.map_or(Ok(()), |id| self.ended.insert(id, None, now_ms, Purpose::Session.keep_ms()));
+                ended.map_err(|error| Status::resource_exhausted(error.to_string()))?;
+                Vec::new()
+            }
             LOGIN if purpose.is_some() => return Err(Status::unauthenticated("a login needs a macaroon")),
             LOGIN => {
                 self.authenticate(&call).await?;

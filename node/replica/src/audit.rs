@@ -1,5 +1,5 @@
 //! The audit log: one log line with the target `audit` for each operator action, bake, revocation, invoice
-//! cancellation and refused call.
+//! cancellation, outgoing payment and refused call.
 //!
 //! Text that a caller chose is logged only as a string field, which both log formats escape.
 
@@ -12,8 +12,9 @@ use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use http::Uri;
+use mux_raft::machine::sending::{Outcome, OutgoingPayment};
 use mux_raft::network::InboundConnectionInfo;
-use mux_raft::types::ApplicationId;
+use mux_raft::types::{ApplicationId, Msat};
 use muxd_common::input::mask;
 use muxd_common::logs::AUDIT;
 use rustls::pki_types::CertificateDer;
@@ -69,7 +70,7 @@ pub(crate) struct ApplicationName(pub(crate) String);
 pub(crate) struct FromConsole;
 
 /// The RPC and the caller of one call.
-pub(crate) struct CallRecord {
+pub struct CallRecord {
     uri: Uri,
     credential: Credential,
     application: Option<ApplicationName>,
@@ -80,12 +81,35 @@ pub(crate) struct CallRecord {
 
 impl CallRecord {
     pub(crate) fn of<T>(request: &http::Request<T>) -> Self {
-        let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
+        Self::new(request.uri().clone(), request.extensions())
+    }
+
+    /// Returns the record of a call that sends payments.
+    pub fn of_payer<T>(request: &tonic::Request<T>) -> Self {
+        Self::new(Uri::from_static("/payment"), request.extensions())
+    }
+
+    /// Logs the state of a payment that this caller has started.
+    pub fn log_payment(&self, payment: &OutgoingPayment) {
+        let Msat(amount_msat) = payment.amount_msat;
+        let (result, amounts) = match payment.outcome() {
+            None => ("InFlight", format!("{amount_msat} msat, fee limit {} msat", payment.fee_limit_msat.0)),
+            Some(Outcome::Failed(_)) => ("Failed", format!("{amount_msat} msat")),
+            Some(Outcome::Succeeded(paid)) if paid.is_foreign => ("PaidByAnotherClient", "0 msat".to_owned()),
+            Some(Outcome::Succeeded(paid)) => {
+                ("Succeeded", format!("{} msat, fee {} msat", payment.sent_msat().0, paid.fee_msat.0))
+            }
+        };
+        self.log("outgoing payment", result, None, Some(&format!("hash {}, {amounts}", payment.hash)));
+    }
+
+    fn new(uri: Uri, extensions: &http::Extensions) -> Self {
+        let connection = extensions.get::<TlsConnectInfo<InboundConnectionInfo>>();
         Self {
-            uri: request.uri().clone(),
-            credential: request.extensions().get().copied().unwrap_or(Credential::None),
-            application: request.extensions().get().cloned(),
-            is_from_console: request.extensions().get::<FromConsole>().is_some(),
+            uri,
+            credential: extensions.get().copied().unwrap_or(Credential::None),
+            application: extensions.get().cloned(),
+            is_from_console: extensions.get::<FromConsole>().is_some(),
             address: connection.and_then(|connection| connection.get_ref().address),
             certificates: connection.and_then(TlsConnectInfo::peer_certs),
         }

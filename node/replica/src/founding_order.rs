@@ -81,7 +81,8 @@ fn parse(text: &str) -> Option<BootstrapMarker> {
 }
 
 /// Returns whether the bootstrap marker has expired according to the local clock.
-pub(crate) fn has_ended(founding: &BootstrapPolicy) -> bool {
+#[must_use]
+pub fn has_ended(founding: &BootstrapPolicy) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis());
     matches!(founding, BootstrapPolicy::Ordered(order) if u128::from(order.valid_until_ms) <= now)
 }

@@ -23,7 +23,7 @@ mod restored_files;
 pub use add_replica::{AddReplica, AddedReplica, add_replica, next_steps_of_added};
 pub use join::plan_joins;
 pub use key_directory::KeyDirectory;
-pub use kubernetes::{SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file};
+pub use kubernetes::{SecretName, secret_of, secret_of_recovery_file};
 pub use last_known::LastKnown;
 pub use plan::{API_PORT, ClusterPlan, METRICS_PORT, ReplicaPlan};
 pub use ports::FixedPorts;

@@ -16,6 +16,7 @@ use client::ApiClient;
 use mux_raft::consensus::RaftStatus;
 use muxd_common::task;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -23,6 +24,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The variable in which the chart passes the name of the StatefulSet, if the pod may call the Kubernetes API.
 const STATEFULSET: &str = "MUXD_KUBERNETES_STATEFULSET";
+
+/// The variable with which the chart requires the replicas to survive the loss of a zone.
+const NEEDS_ZONES: &str = "MUXD_KUBERNETES_NEEDS_ZONES";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -99,11 +103,50 @@ async fn follow_zones(api: &ApiClient, statefulset: &str, zones: &Zones) {
     }
 }
 
-fn zones_by_host(slices: &Value, statefulset: &str) -> Vec<(String, String)> {
+/// Waits until the pods of a new cluster run in zones of which none has a majority, if the chart requires that.
+///
+/// The scheduler cannot ensure it: `minDomains` would also keep the survivors of a lost zone from restarting.
+pub async fn await_zones(replicas: usize) {
+    let statefulset =
+        std::env::var(STATEFULSET).ok().filter(|_| replicas > 1 && std::env::var_os(NEEDS_ZONES).is_some());
+    let (Some(statefulset), Ok(api)) = (statefulset, ApiClient::in_pod()) else { return };
+    let (mut failures, mut reported) = (FailureLog::default(), BTreeMap::new());
+    while let Some(slices) =
+        failures.check(endpoint_slices(&api, &statefulset).await, "cannot check the zones")
+    {
+        let zones: BTreeMap<_, _> =
+            zones_by_pod(&slices).map(|(pod, zone)| (pod.to_owned(), zone.to_owned())).collect();
+        if survives_any_zone(&zones, replicas) {
+            return;
+        }
+        if zones != reported {
+            tracing::warn!(
+                zones = %serde_json::json!(zones),
+                "the new cluster waits until its {replicas} pods run in three zones, so that no zone holds a majority. To accept \
+                 fewer zones, install the chart again with scheduling.zoneSpread=ScheduleAnyway"
+            );
+        }
+        reported = zones;
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// A pod without a zone may end up in any.
+fn survives_any_zone(zones: &BTreeMap<String, String>, replicas: usize) -> bool {
+    let outside = |zone| zones.values().filter(|other| *other != zone).count();
+    !zones.is_empty() && zones.values().all(|zone| outside(zone) > replicas / 2)
+}
+
+fn zones_by_pod(slices: &Value) -> impl Iterator<Item = (&str, &str)> {
     let slices = slices["items"].as_array().into_iter().flatten();
     let endpoints = slices.filter_map(|slice| slice["endpoints"].as_array()).flatten();
-    let pods = endpoints.filter_map(|pod| Some((pod["targetRef"]["name"].as_str()?, pod["zone"].as_str()?)));
-    pods.flat_map(|(pod, zone)| hosts_of(pod, statefulset).map(|host| (host, zone.to_owned()))).collect()
+    endpoints.filter_map(|pod| Some((pod["targetRef"]["name"].as_str()?, pod["zone"].as_str()?)))
+}
+
+fn zones_by_host(slices: &Value, statefulset: &str) -> Vec<(String, String)> {
+    zones_by_pod(slices)
+        .flat_map(|(pod, zone)| hosts_of(pod, statefulset).map(|host| (host, zone.to_owned())))
+        .collect()
 }
 
 /// Logs a repeated failure only once.
@@ -131,6 +174,23 @@ impl FailureLog {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_new_cluster_starts_only_if_no_zone_can_hold_a_majority() {
+        for (placed, replicas, expected) in [
+            ("", 3, false),
+            ("aaa", 3, false),
+            ("aab", 3, false),
+            ("ab", 3, false),
+            ("abc", 3, true),
+            ("abca", 5, false),
+            ("abcab", 5, true),
+        ] {
+            let zones =
+                placed.char_indices().map(|(pod, zone)| (pod.to_string(), zone.to_string())).collect();
+            assert_eq!(survives_any_zone(&zones, replicas), expected, "{placed} of {replicas}");
+        }
+    }
 
     #[test]
     fn a_pod_ordinal_is_parsed_only_from_addresses_that_the_chart_generates() {

@@ -18,6 +18,8 @@ pub(crate) enum Cause {
     TooSlow,
     /// The attempt waited for HTLC slots, and sent nothing.
     Waited,
+    /// The attempt waited for a disabled node, and sent nothing.
+    Disabled,
     /// LND found no route with the HTLC slots that the attempt had.
     Restricted,
     /// The attempt only tracked another client's payment.
@@ -34,11 +36,12 @@ pub(crate) enum Cause {
 }
 
 /// The words by which each cause is stored. The Raft log keeps them, so never change them.
-const STORED: [(Cause, FailureReason, &str); 12] = [
+const STORED: [(Cause, FailureReason, &str); 13] = [
     (Cause::Unreachable, FailureReason::Refused, "the front node is unreachable"),
     (Cause::ProxyStops, FailureReason::Refused, PROXY_STOPS),
     (Cause::TooSlow, FailureReason::Timeout, "the front node did not answer in time"),
     (Cause::Waited, FailureReason::Refused, "the payment had to wait for its budget's share of HTLC slots"),
+    (Cause::Disabled, FailureReason::Timeout, "the payment had to wait, because the front node was disabled"),
     (Cause::Restricted, FailureReason::Refused, "no route was found within the budget's share of HTLC slots"),
     (
         Cause::OtherClient,
@@ -103,6 +106,7 @@ impl Cause {
             Self::Waited | Self::Restricted => {
                 "Send it again when fewer of this budget's payments are in flight."
             }
+            Self::Disabled => "Enable the node with `muxcli front-node enable`, and send it again.",
             Self::Other(Reason::InsufficientBalance) => "Add outbound liquidity to a paying node.",
             Self::Other(Reason::IncorrectDetails) => "Ask the receiver for a new invoice.",
             Self::Other(Reason::Resolved) => {

@@ -30,6 +30,7 @@ pub(crate) const OPERATE: &[RequiredPermission] = &[("info", "write"), ("offchai
 
 pub(crate) const CREATE_TICKET: &str = "/mux.v1.ConsoleService/CreateLoginTicket";
 pub(crate) const LOGIN: &str = "/mux.v1.ConsoleService/Login";
+pub(crate) const LOGOUT: &str = "/mux.v1.ConsoleService/Logout";
 pub(crate) const GET_SESSION: &str = "/mux.v1.ConsoleService/GetSession";
 const FETCH_INVOICE: &str = "/mux.v1.OfferService/FetchInvoice";
 
@@ -179,6 +180,7 @@ pub const RPCS: &[Rpc] = &[
     // A token has only the permissions of the caller's macaroon, which each later call checks.
     scoped(CREATE_TICKET, ANY_MACAROON).audited().without_quorum(),
     scoped(LOGIN, ANY_MACAROON).audited().post("/mux/v1/login").without_quorum(),
+    scoped(LOGOUT, ANY_MACAROON).audited().post("/mux/v1/logout").without_quorum(),
     scoped(GET_SESSION, ANY_MACAROON).get("/mux/v1/session").without_quorum(),
     granted(Administration, "/mux.v1.ConsoleService/GetOverview", OVERVIEW)
         .get("/mux/v1/overview")
@@ -208,6 +210,7 @@ pub const RPCS: &[Rpc] = &[
     granted(Webhooks, "/mux.v1.WebhookService/GetWebhookSecret", OPERATE).issuing(),
     granted(Webhooks, "/mux.v1.WebhookService/TestWebhook", OPERATE).post("/mux/v1/webhook/test"),
     granted(Webhooks, "/mux.v1.WebhookService/RedeliverEvent", OPERATE).post("/mux/v1/webhook/redeliver"),
+    granted(Webhooks, "/mux.v1.WebhookService/DiscardDeadLetters", OPERATE).post("/mux/v1/webhook/discard"),
     // All applications share the names of one domain.
     granted(Administration, "/mux.v1.AddressService/AddAddress", OPERATE).post("/mux/v1/addresses"),
     granted(Administration, "/mux.v1.AddressService/RemoveAddress", OPERATE),
@@ -587,7 +590,7 @@ mod tests {
         for Rpc { path, permissions, .. } in RPCS {
             let is_payment =
                 !path.starts_with("/mux.") && (path.contains("Payment") || path.contains("/SendToRoute"));
-            let is_login = [CREATE_TICKET, LOGIN, GET_SESSION].contains(path);
+            let is_login = [CREATE_TICKET, LOGIN, LOGOUT, GET_SESSION].contains(path);
             assert_eq!(permissions.is_none(), path.starts_with("/lnrpc.State/"), "{path}");
             assert_eq!(
                 *permissions == Some(ANY_MACAROON),

@@ -10,6 +10,7 @@
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
 //! * `internal`: the payments to the cluster's own invoices. `cancel`: the payments whose callers have left.
+//! * `waiting`: the payments that wait for a disabled node.
 //! * `blinded_hops`: the paths that must not reach LND. `node_records`: lists the nodes' payments.
 //! * `probes`: checks the paying macaroons and the caps. `payers`: what each node can send, for the status and the alarms.
 //! * `slots` and `queue`: each budget's share of HTLC slots. `quotas`: the bounds on work that costs a caller nothing.
@@ -40,11 +41,12 @@ mod slots;
 mod start;
 mod survey;
 mod timers;
+mod waiting;
 mod watch;
 
 pub use cancel::OpenCall;
 pub use guard::GuardedNet;
-pub use isolation::HashView;
+pub use isolation::{HashView, payment_for, record_state, shows_only_state};
 use muxd_lightning::keys::ClusterKeys;
 pub use nodes::{NodeRecord, PayingNodeError, PayingNodes};
 pub use payers::{Availability, Payer, amount_within};

@@ -2326,7 +2326,7 @@ pub struct Webhook {
     /// application's webhook that is far behind, this is an upper bound.
     #[prost(uint64, tag = "7")]
     pub pending_events: u64,
-    /// The dead letters that have not been redelivered, oldest first. Only the last 100 are kept.
+    /// The dead letters that have not been redelivered, oldest first. At 100, failing events are retried until there is room.
     #[prost(message, repeated, tag = "8")]
     pub dead_letters: ::prost::alloc::vec::Vec<DeadLetter>,
     /// The total number of events that were ever dead-lettered.
@@ -2338,6 +2338,17 @@ pub struct Webhook {
     /// Present if the webhook also receives outgoing payments. Fields 6 to 9 cover only invoice events.
     #[prost(message, optional, tag = "11")]
     pub payments: ::core::option::Option<WebhookPayments>,
+    /// Present if retention removed invoice events before they were delivered.
+    #[prost(message, optional, tag = "12")]
+    pub missed: ::core::option::Option<MissedEvents>,
+}
+/// The first and the last sequence number of the events that a webhook may have missed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissedEvents {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
 }
 /// A webhook's progress with the events of outgoing payments, which have their own sequence numbers.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2345,12 +2356,15 @@ pub struct WebhookPayments {
     /// The sequence number up to which every payment event has been delivered or dead-lettered.
     #[prost(uint64, tag = "1")]
     pub delivered_sequence: u64,
-    /// The dead letters that have not been redelivered, oldest first. Only the last 100 are kept.
+    /// The dead letters that have not been redelivered, oldest first. At 100, failing events are retried until there is room.
     #[prost(message, repeated, tag = "2")]
     pub dead_letters: ::prost::alloc::vec::Vec<DeadLetter>,
     /// The total number of payment events that were dead-lettered.
     #[prost(uint64, tag = "3")]
     pub dead_letters_total: u64,
+    /// Present if retention removed failed payments before their events were delivered.
+    #[prost(message, optional, tag = "4")]
+    pub missed: ::core::option::Option<MissedEvents>,
 }
 /// An event that the cluster no longer retries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2483,6 +2497,19 @@ pub struct RedeliverEventResponse {
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiscardDeadLettersRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The dead letter's event. Without it, the call discards all, which needs feature level 15.
+    #[prost(uint64, optional, tag = "2")]
+    pub sequence: ::core::option::Option<u64>,
+    /// Whether `sequence` is that of an outgoing payment's event.
+    #[prost(bool, tag = "3")]
+    pub payment: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiscardDeadLettersResponse {}
 /// Generated client implementations.
 pub mod webhook_service_client {
     #![allow(
@@ -2696,6 +2723,23 @@ pub mod webhook_service_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
+        /// Removes one dead letter without delivering it, or all of them together with the ranges of missed events.
+        pub async fn discard_dead_letters(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DiscardDeadLettersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiscardDeadLettersResponse>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.WebhookService/DiscardDeadLetters",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.WebhookService", "DiscardDeadLetters"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
     }
 }
 /// Generated server implementations.
@@ -2767,6 +2811,14 @@ pub mod webhook_service_server {
             request: tonic::Request<super::RedeliverEventRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RedeliverEventResponse>,
+            tonic::Status,
+        >;
+        /// Removes one dead letter without delivering it, or all of them together with the ranges of missed events.
+        async fn discard_dead_letters(
+            &self,
+            request: tonic::Request<super::DiscardDeadLettersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiscardDeadLettersResponse>,
             tonic::Status,
         >;
     }
@@ -2888,6 +2940,12 @@ pub mod webhook_service_server {
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
                     crate::rpc::IncomingCall::new(req, encodings, limits)
                         .unary(&self.inner, |service, request| T::redeliver_event(service, request))
+                }
+                "/mux.v1.WebhookService/DiscardDeadLetters" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::discard_dead_letters(service, request))
                 }
                 _ => {
                     Box::pin(async move {
@@ -3903,6 +3961,9 @@ pub struct HintCandidate {
     /// As in `FrontNodeStatus`.
     #[prost(string, tag = "9")]
     pub kind: ::prost::alloc::string::String,
+    /// What the node can send over its active channels. Absent if it is unknown.
+    #[prost(uint64, optional, tag = "10")]
+    pub outbound_msat: ::core::option::Option<u64>,
 }
 /// Generated client implementations.
 pub mod route_hint_service_client {
@@ -4482,6 +4543,10 @@ pub struct LoginResponse {
     pub expires_at_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogoutRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogoutResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetSessionRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetSessionResponse {
@@ -4984,7 +5049,7 @@ pub mod console_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns a ticket for a login link. For five minutes, `Login` accepts it in place of the caller's macaroon.
+        /// Returns a ticket for a login link. Within five minutes, `Login` accepts it once in place of the caller's macaroon.
         pub async fn create_login_ticket(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateLoginTicketRequest>,
@@ -5014,6 +5079,20 @@ pub mod console_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("mux.v1.ConsoleService", "Login"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Ends the session whose token the caller sends. Without a quorum, the other replicas learn of it when that returns.
+        pub async fn logout(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LogoutRequest>,
+        ) -> std::result::Result<tonic::Response<super::LogoutResponse>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ConsoleService/Logout",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ConsoleService", "Logout"));
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
@@ -5185,7 +5264,7 @@ pub mod console_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ConsoleServiceServer.
     #[async_trait]
     pub trait ConsoleService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns a ticket for a login link. For five minutes, `Login` accepts it in place of the caller's macaroon.
+        /// Returns a ticket for a login link. Within five minutes, `Login` accepts it once in place of the caller's macaroon.
         async fn create_login_ticket(
             &self,
             request: tonic::Request<super::CreateLoginTicketRequest>,
@@ -5200,6 +5279,11 @@ pub mod console_service_server {
             &self,
             request: tonic::Request<super::LoginRequest>,
         ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status>;
+        /// Ends the session whose token the caller sends. Without a quorum, the other replicas learn of it when that returns.
+        async fn logout(
+            &self,
+            request: tonic::Request<super::LogoutRequest>,
+        ) -> std::result::Result<tonic::Response<super::LogoutResponse>, tonic::Status>;
         /// Returns what the caller may do, and whether the called replica has a quorum.
         async fn get_session(
             &self,
@@ -5357,6 +5441,12 @@ pub mod console_service_server {
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
                     crate::rpc::IncomingCall::new(req, encodings, limits)
                         .unary(&self.inner, |service, request| T::login(service, request))
+                }
+                "/mux.v1.ConsoleService/Logout" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::logout(service, request))
                 }
                 "/mux.v1.ConsoleService/GetSession" => {
                     let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
@@ -9166,6 +9256,11 @@ pub struct Application {
     pub sent_msat: u64,
     #[prost(uint64, tag = "13")]
     pub fees_msat: u64,
+    /// The work that only the application can finish.
+    #[prost(uint64, tag = "14")]
+    pub accepted_invoices: u64,
+    #[prost(uint64, tag = "15")]
+    pub payments_in_flight: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplicationCredential {
@@ -9548,8 +9643,9 @@ pub mod application_service_client {
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
-        /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Invoices and payments stay. Safe to
-        /// repeat with the id. Needs info:write and offchain:write.
+        /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Cancels the open invoices.
+        /// Refused while the application has accepted invoices or payments in flight. Safe to repeat with the id.
+        /// Needs info:write and offchain:write.
         pub async fn remove_application(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveApplicationRequest>,
@@ -9695,8 +9791,9 @@ pub mod application_service_server {
             &self,
             request: tonic::Request<super::SetApplicationBudgetRequest>,
         ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status>;
-        /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Invoices and payments stay. Safe to
-        /// repeat with the id. Needs info:write and offchain:write.
+        /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Cancels the open invoices.
+        /// Refused while the application has accepted invoices or payments in flight. Safe to repeat with the id.
+        /// Needs info:write and offchain:write.
         async fn remove_application(
             &self,
             request: tonic::Request<super::RemoveApplicationRequest>,

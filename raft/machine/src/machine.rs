@@ -35,13 +35,15 @@
 //!   `TermIds` ([`history`]): the ids that tell this history from a rolled-back one.
 //! * `ApplicationHandler` ([`applications`], `raised_indexes`): the applications that share the cluster. `Ownership`
 //!   (`ownership`): the indexes and totals of their records. [`ScopedState`] (`scoped`): what one of them sees.
+//!   `removal`: what the removal of one must not lose. `SpentTokens` ([`spent_tokens`]): their ended console logins.
+//! * `ProvisionalInvoices` (`provisional`): the invoices that strangers have requested and not paid.
 //! * `Ledger` (`ledger`): the amounts of all payments, which retention keeps.
 //! * `OfferBook` ([`offers`]): BOLT 12 offers.
 //! * `DiskSpace` ([`disk_space`]): the reserve of disk space. `Shares` ([`shares`]): the bounds on each application.
 //! * `Calendar` ([`clock`]): the corrections of dates. `DefinitionRecords` ([`definition`]): what replaces configuration keys.
 //! * `KeyPhase` ([`credential_key`]): the rotation of the key behind all credentials.
 //! * `ApplicationData` (`application_data`): macaroon root keys and deleted invoices. `WebhookRegistry` (`webhooks`,
-//!   `delivery_cursor`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
+//!   `delivery_cursor`, `missed_events`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
 //!
 //! Arithmetic is checked or saturating, and slices are never indexed, so external input cannot make a replica panic.
 
@@ -75,12 +77,14 @@ pub mod ledger;
 pub mod level;
 mod links;
 mod member_slots;
+mod missed_events;
 pub mod model;
 pub mod offers;
 mod old_encodings;
 mod ownership;
 pub mod parts;
 mod premise;
+mod provisional;
 mod pruning;
 mod raised_indexes;
 mod readers;
@@ -88,6 +92,7 @@ pub mod receipt;
 mod receiving;
 pub mod recovery;
 pub mod refusals;
+mod removal;
 pub mod reply;
 mod requests;
 pub mod restoring;
@@ -96,6 +101,7 @@ pub mod sending;
 mod shared;
 pub mod shares;
 pub mod snapshot;
+pub mod spent_tokens;
 mod squatters;
 pub mod state;
 mod stores;
@@ -111,6 +117,8 @@ pub use delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
 pub use desired_members::{NAME_LENGTH_MAX, NAMES_MAX};
 pub use firewall::{FIREWALL_BYTES_PER_ENTRY_MAX, FIREWALL_RULES_MAX, FirewallChange};
 pub use gate::{GateObstacle, GateReport, ObstacleCause};
+pub use missed_events::MissedEvents;
+pub use provisional::PROVISIONAL_INVOICES_MAX;
 pub use receiving::channel_share::{CHANNEL_SLOTS_MAX, SLOTS_PER_ENTRY_MAX};
 pub use reply::{Alarm, ApplyOutcome, Rejection, Reply};
 pub use scoped::ScopedState;

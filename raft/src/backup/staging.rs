@@ -48,6 +48,10 @@ impl StagingDirectory {
             remove(&moving)?;
         }
         remove(&building)?;
+        if within {
+            // As for a running replica, a directory of another owner keeps its mode.
+            let _ = crate::replica::directory::close_to_others(target);
+        }
         Ok(Self { target: target.to_owned(), building, within })
     }
 

@@ -5,6 +5,7 @@ use crate::damage::CHECK_DISK;
 use crate::types::ReplicaId;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// The file that holds the id assigned by the cluster, if that differs from the configured id.
@@ -37,6 +38,11 @@ pub(crate) struct DataDirectory {
     _lock: File,
 }
 
+/// Takes all permissions on a directory from the users that are neither its owner nor in its group.
+pub(crate) fn close_to_others(dir: &Path) -> std::io::Result<()> {
+    fs::set_permissions(dir, fs::Permissions::from_mode(fs::metadata(dir)?.permissions().mode() & !0o007))
+}
+
 impl DataDirectory {
     /// Creates the directory if absent and locks it. Blocks.
     pub(crate) fn open(path: &Path) -> Result<Self, StartError> {
@@ -48,13 +54,19 @@ impl DataDirectory {
             return Err(StartError::WrongStore { path: path.to_path_buf(), reason: reason.into() });
         }
         if !path.exists() {
-            fs::create_dir_all(path).map_err(|error| failed("creating", error))?;
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(path)
+                .map_err(|error| failed("creating", error))?;
             for dir in [Some(path), path.parent()].into_iter().flatten() {
                 // A relative path of one component has the empty path as its parent.
                 let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
                 File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| failed("syncing", error))?;
             }
         }
+        // The Raft log has preimages. A directory of another owner, such as a volume's root, keeps its mode.
+        let _ = close_to_others(path);
         let lock = File::options()
             .create(true)
             .truncate(false)

@@ -51,7 +51,7 @@ fn put_address(owner: u8, name: &str) -> ApplicationCommand {
     })
 }
 
-fn add_webhook(owner: u8) -> ApplicationCommand {
+pub(crate) fn add_webhook(owner: u8) -> ApplicationCommand {
     let (owner, url) = (Some(app(owner)), "https://shop.example".into());
     ApplicationCommand::AddWebhook(NewWebhook {
         owner,
@@ -101,6 +101,23 @@ fn a_rotation_revokes_the_other_keys_once_and_no_key_changes_its_owner() {
         assert!(matches!(world.try_manage(put_key(1, id, true)), Reply::Rejected(_)), "{id}");
     }
     assert_eq!(keys(&world, 1), [12]);
+}
+
+#[test]
+fn an_application_is_removed_only_without_an_accepted_invoice_and_is_not_paid_afterwards() {
+    let mut world = MachineHarness::new(1).at_level(COMMAND_FORMAT);
+    world.manage(add_application(1));
+    let remove = || ApplicationCommand::Remove { id: app(1) };
+    (1..=3).for_each(|invoice| drop(world.add_owned(1, invoice, InvoiceKind::Stored)));
+    world.hold(1, owned_htlc(1, whole_htlc(1, 1)));
+    world.hold(1, owned_htlc(1, part(2, 2, 400, 1_000)));
+    assert!(
+        matches!(world.try_manage(remove()), Reply::Rejected(Rejection::Invalid(why)) if why.contains("1 accepted"))
+    );
+    world.settle(1);
+    world.manage(remove());
+    assert_eq!(world.state_of(2), InvoiceState::Canceled);
+    assert!(matches!(world.judge(1, owned_htlc(1, whole_htlc(3, 3))), Verdict::Fail(_)));
 }
 
 #[test]

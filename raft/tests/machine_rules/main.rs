@@ -29,6 +29,7 @@ mod parts;
 mod payment;
 mod preconditions;
 mod premises;
+mod provisional;
 mod pruning;
 mod recovery;
 mod refusals;

@@ -1,10 +1,11 @@
 //! Retention skips the invoices that it must keep.
 
-use super::applications::shared_cluster;
+use super::applications::{add_webhook, shared_cluster};
 use super::ownership::assert_views_match;
 use super::*;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::consensus::StateCell;
+use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::archive::ArchiveLookup as _;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -62,6 +63,30 @@ fn a_canceled_invoice_with_a_distant_expiry_does_not_block_pruning_of_later_reco
     assert_eq!(listed(&world), [0; 0]);
     assert!(world.state.invoice_counts().is_empty());
     assert_views_match(&world);
+}
+
+#[test]
+fn the_events_that_retention_takes_from_a_webhook_are_recorded_until_they_are_discarded() {
+    let mut world = shared_cluster();
+    world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
+    (1..=2).for_each(|owner| drop(world.try_manage(add_webhook(owner))));
+    // The newest 4,096 events stay in memory.
+    for number in 0..2_500_u16 {
+        let mut new = owned_invoice(1, 1, InvoiceKind::Stored);
+        new.hash.0[..2].copy_from_slice(&number.to_be_bytes());
+        let hash = new.hash;
+        world.run(Command::AddInvoice(Box::new(new)));
+        world.run(Command::CancelInvoice { hash, scope: CancelScope::Invoice });
+    }
+    let told = mux_raft::machine::DeliveryCursor::all_until(10);
+    world.run(Command::NoteDeliveries { id: 1, told, dead: Vec::new() });
+    pass_hours(&mut world, 4);
+    let missed = world.state.missed_events(1, false).unwrap();
+    assert!(missed.first == 11 && missed.last > 300, "{missed:?}");
+    assert_eq!((world.state.missed_events(1, true), world.state.missed_events(2, false)), (None, None));
+    world.assert_snapshot_is_complete();
+    world.manage(ApplicationCommand::DiscardDeadLetters { id: 1 });
+    assert_eq!(world.state.missed_events(1, false), None);
 }
 
 #[test]

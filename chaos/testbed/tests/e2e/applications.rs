@@ -5,5 +5,6 @@ mod hostile;
 mod isolation;
 pub(crate) mod json_client;
 mod lifecycle;
+mod logins;
 mod records;
 mod server_paths;

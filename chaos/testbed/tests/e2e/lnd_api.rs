@@ -158,3 +158,20 @@ async fn subscriber(world: &mut TestCluster) {
     world.cluster.restart_replica(0).unwrap();
     world.cluster.wait_ready(SOON).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_channels_of_a_node_that_does_not_answer_are_listed_as_inactive() {
+    let mut world = TestCluster::start(|options| options.replicas = 1).await;
+    let client = world.cluster.replicas[0].client.clone();
+    let list = async |active_only| {
+        let request = mux_proto::lnrpc::ListChannelsRequest { active_only, ..Default::default() };
+        let channels = client.lightning.clone().list_channels(request).await.unwrap().into_inner().channels;
+        Vec::from_iter(channels.into_iter().map(|one| (one.chan_id, one.active)))
+    };
+    let before = list(false).await;
+    world.cluster.lnds[0].process.kill().await.unwrap();
+    let (after, active) = (list(false).await, list(true).await);
+    assert!(!active.is_empty() && active.len() < before.len(), "{active:?} of {before:?}");
+    assert_eq!(after.len(), before.len());
+    assert!(before.iter().all(|one| after.contains(&(one.0, active.contains(one)))), "{after:?}");
+}

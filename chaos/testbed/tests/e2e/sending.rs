@@ -5,6 +5,7 @@ mod books;
 mod canceling;
 mod clocks;
 mod internal_payments;
+mod maintenance;
 mod restores;
 mod shares;
 mod slow_nodes;
@@ -140,6 +141,13 @@ async fn a_payment_through_a_proxy_is_known_at_every_replica_and_is_not_sent_aga
     let paid = send(world.spender(0), &invoice).await.unwrap();
     assert_paid(&paid, &invoice);
     assert_eq!(paid.htlcs[0].route.as_ref().unwrap().hops.len(), 2);
+    let detail = format!("hash {}, {AMOUNT_MSAT} msat, fee {DEFAULT_FEE_MSAT} msat", invoice.hash());
+    let is_entry =
+        |line: &str| ["audit", &detail, "root_key", "127.0.0.1"].iter().all(|part| line.contains(part));
+    wait_until("the audit log has the payment", || async {
+        world.log(0).lines().any(is_entry).then_some(())
+    })
+    .await;
 
     assert_eq!(track(world.spender(1), &invoice).await.unwrap(), paid);
     let again = send(world.spender(2), &invoice).await.unwrap_err();

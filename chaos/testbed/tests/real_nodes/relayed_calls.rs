@@ -92,10 +92,11 @@ async fn applications_see_the_front_nodes_channels_peers_fees_and_blocks(backend
     network.step("LND and the replica verify each other's signatures");
     compare_signatures(&replica, &info.identity_pubkey, &network.fronts[0]).await;
 
-    network.step("a front node that is down is left out, and named in a header");
+    network.step("a front node that is down has inactive channels, and is named in a header");
     network.fronts[0].stop().await;
     let response = http_get(&network, "/v1/channels").await;
     assert!(response.contains("mux-missing-front-nodes: alice"), "{response}");
+    assert!(response.replace(' ', "").contains(r#""active":false"#), "{response}");
     assert_eq!(get(&network, "/v1/channels").await["channels"][0]["chan_id"], chan_id.to_string());
     network.end().await;
 }

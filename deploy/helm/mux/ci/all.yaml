@@ -54,7 +54,6 @@ lndProxy:
   enabled: true
   runAsUser: 1001
   volume: lnd-data
-  stateVolume: lnd-data
   sending: {enabled: true, paymentMaxSat: 1000000, dayMaxSat: 25000000}
 monitoring:
   podMonitor: true

@@ -47,11 +47,8 @@ spec:
           volumeMounts: &mounts
             - {name: lnd, mountPath: /lnd, readOnly: true}
             - {name: mux-proxy, mountPath: /etc/mux-proxy, readOnly: true}
-            # The firewall's forwarding history and last known rules. An emptyDir is lost with the pod. To keep them, name a
-            # persistent volume of LND's pod here, and add `subPath: mux-proxy`.
-            - {name: mux-proxy-state, mountPath: /var/lib/mux-proxy}
-            # The receipt journal, which must outlast the pod. LND's user must be able to write here, which fsGroup ensures.
-            - {name: lnd, subPath: mux-proxy/journal, mountPath: /var/lib/mux-proxy/journal}
+            # The receipt journal and the firewall's files. LND's user must be able to write here, which fsGroup ensures.
+            - {name: lnd, subPath: mux-proxy, mountPath: /var/lib/mux-proxy}
         - name: mux-proxy-2
           restartPolicy: Always
           image: registry.example/mux:0.11.0
@@ -71,4 +68,3 @@ spec:
       volumes:
         - name: mux-proxy
           secret: {secretName: mux-proxy}
-        - {name: mux-proxy-state, emptyDir: {}}

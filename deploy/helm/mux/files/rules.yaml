@@ -636,14 +636,24 @@ groups:
           summary: "{{ $labels.job }}: the budget of root key {{ $labels.root_key }} has used more than 90% of its limit per day"
           runbook_url: deploy/runbooks/MuxBudgetNearlyUsed.md
 
+      - alert: MuxSendableLow
+        expr: |
+          max by (job, namespace) (mux_alarm_active{name="MuxSendableLow",isolated=""}
+          or mux_alarm_active{name="MuxSendableLow"} unless on (job, namespace) mux_raft_has_quorum == 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: no paying node has the outbound liquidity for two payments that a budget allows"
+          runbook_url: deploy/runbooks/MuxSendableLow.md
+
       - alert: MuxWebhookFails
         expr: |
-          max by (job, namespace) (mux_alarm_active{name="MuxWebhookFails",cause="undelivered",isolated=""}
-          or mux_alarm_active{name="MuxWebhookFails",cause="undelivered"} unless on (job, namespace) mux_raft_has_quorum == 1)
+          max by (job, namespace) (mux_alarm_active{name="MuxWebhookFails",cause=~"undelivered|missed",isolated=""}
+          or mux_alarm_active{name="MuxWebhookFails",cause=~"undelivered|missed"} unless on (job, namespace) mux_raft_has_quorum == 1)
           or sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: a webhook event has been undelivered for 10 minutes, or became a dead letter"
+          summary: "{{ $labels.job }}: a webhook event has been undelivered for 10 minutes, became a dead letter, or was missed"
           runbook_url: deploy/runbooks/MuxWebhookFails.md
 
       - alert: MuxCriticalFinding

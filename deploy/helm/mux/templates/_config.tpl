@@ -62,6 +62,13 @@ a new certificate.
 {{- $_ := set $zones $key (index $root.Values.cluster.zones $ordinal) }}
 {{- end }}
 {{- end }}
+{{- if and (gt (len $members) 1) (eq $root.Values.scheduling.zoneSpread "DoNotSchedule") }}
+{{- range $zone := values $zones }}
+{{- if gt (mul 2 (sub (len $zones) (len (without (values $zones) $zone)))) (len $members) }}
+{{- fail (printf "cluster.zones: %s would hold a majority of the replicas. Use three zones, or accept fewer with scheduling.zoneSpread=ScheduleAnyway" $zone) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $identity := omit (include "mux.identity" . | fromYaml) "key" }}
 {{- merge $identity (dict "cluster" (dict "initial_members" $members "zones" $zones)) | toYaml }}
 {{- end }}
@@ -127,6 +134,9 @@ join_files:
 paying_nodes:
 {{- range .Values.frontNodes }}
 {{- if .payingSecret }}
+{{- if not (and $.Values.lndProxy.enabled $.Values.lndProxy.sending.enabled) }}
+{{- fail (printf "frontNodes: %s has a payingSecret, so its proxy needs a cap: enable lndProxy and lndProxy.sending, or use a join file from `muxd setup --sending`" .alias) }}
+{{- end }}
   - alias: {{ .alias | quote }}
     macaroon: /etc/mux/paying/{{ .alias }}/paying.macaroon
 {{- end }}

@@ -100,7 +100,14 @@ spec:
         {{- if $token }}
         - name: MUXD_KUBERNETES_STATEFULSET
           value: {{ $name }}
+        {{- if eq .Values.scheduling.zoneSpread "DoNotSchedule" }}
+        - name: MUXD_KUBERNETES_NEEDS_ZONES
+          value: "true"
         {{- end }}
+        {{- end }}
+        # networkPolicy.metricsFrom decides who reads the metrics, unless config.metrics.allow is set.
+        - name: MUXD_METRICS_BEHIND_POLICY
+          value: "true"
         {{- include "mux.settings.env" . | nindent 8 }}
         {{- with .Values.extraEnv }}
         {{- toYaml . | nindent 8 }}

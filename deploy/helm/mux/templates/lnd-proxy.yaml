@@ -5,12 +5,9 @@
 {{- $patch = $patch | replace "  template:\n" (printf "  template:\n    metadata:\n      annotations: {mux/cluster: %s}\n" (include "mux.cluster" .)) }}
 {{- $patch = regexReplaceAll "image: .*" $patch (printf "image: %s" (include "mux.image" .)) }}
 {{- $patch = $patch | replace "runAsUser: 1000" (printf "runAsUser: %d" (int .Values.lndProxy.runAsUser)) }}
+{{- $state := .Values.lndProxy.stateVolume | default .Values.lndProxy.volume }}
+{{- $patch = $patch | replace "name: lnd, subPath" (printf "name: %q, subPath" $state) }}
 {{- $patch = $patch | replace "name: lnd," (printf "name: %s," .Values.lndProxy.volume) }}
-{{- with .Values.lndProxy.stateVolume }}
-{{- $patch = regexReplaceAll "(?m)^.*subPath: mux-proxy/journal,.*\n" $patch "" }}
-{{- $patch = regexReplaceAll "(?m)^ *- .name: mux-proxy-state, emptyDir.*\n" $patch "" }}
-{{- $patch = $patch | replace "name: mux-proxy-state," (printf "name: %s, subPath: mux-proxy," (quote .)) }}
-{{- end }}
 {{- with .Values.lndProxy.peerAddress }}
 {{- $patch = $patch | replace "--standby, peer," (printf "--set, \"lnd.peer_address=%s\",\n%s--standby, peer," . (repeat 17 " ")) }}
 {{- end }}

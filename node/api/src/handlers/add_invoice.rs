@@ -34,6 +34,8 @@ const STORED_LIFETIME_S_MIN: u64 = 3;
 pub(super) enum PreimageSource {
     /// A stored invoice with a preimage that the cluster derives.
     Own,
+    /// Like [`Self::Own`], for a stranger: the invoice leaves no record unless it gets an HTLC.
+    Provisional,
     /// A stateless invoice with a preimage that the cluster derives. It reaches the Raft log with its first HTLC.
     Stateless,
     /// A hold invoice. The client keeps the preimage of this hash, and the cluster holds the payment until the client
@@ -60,6 +62,8 @@ pub(super) struct InvoiceParams {
     /// The minimum final CLTV delta, in blocks. 0 selects the default.
     pub(super) min_final_cltv: u32,
     pub(super) fallback: Option<FallbackAddress>,
+    /// Whether the hints may name a private channel although the announced ones can carry the amount.
+    pub(super) is_private: bool,
     /// The client's idempotency key, or empty if there is none.
     pub(super) idempotency_key: String,
     /// The caller's key, if the RPC is admitted without a quorum. It is checked again before the invoice is stored.
@@ -78,6 +82,7 @@ impl Default for InvoiceParams {
             default_expiry_secs: invoice::DEFAULT_EXPIRY_S,
             min_final_cltv: 0,
             fallback: None,
+            is_private: false,
             idempotency_key: String::new(),
             caller: None,
         }
@@ -256,7 +261,8 @@ impl Context {
             blocks => u16::try_from(blocks)
                 .map_err(|_| ApiError::Invalid(format!("min_final_cltv of {blocks} blocks is too large")))?,
         };
-        let facts = self.node_facts();
+        let facts =
+            if params.is_private { self.node_facts() } else { self.discreet_node_facts(params.amount_msat) };
         let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
         let amount_msat = params.amount_msat;
         let choose = if matches!(params.origin, PreimageSource::Hold(_)) {
@@ -268,7 +274,7 @@ impl Context {
             self.read_cluster(|state| choose(state, &facts, amount_msat, defaults.hints, turn))?;
         let spec = InvoiceSpec {
             hash: match &params.origin {
-                PreimageSource::Own => InvoiceHash::Stored,
+                PreimageSource::Own | PreimageSource::Provisional => InvoiceHash::Stored,
                 PreimageSource::Stateless => InvoiceHash::Stateless,
                 PreimageSource::Hold(hash) => InvoiceHash::Hold(*hash),
                 PreimageSource::Given(preimage) => InvoiceHash::Hold(preimage.payment_hash()),
@@ -306,6 +312,9 @@ impl Context {
         };
         let (command, is_own_hash) = match &params.origin {
             PreimageSource::Own | PreimageSource::Stateless => (Command::AddInvoice(Box::new(new)), true),
+            PreimageSource::Provisional => {
+                (self.read_cluster(|state| state.provisionally(Command::AddInvoice(Box::new(new)))), true)
+            }
             PreimageSource::Hold(_) => (Command::AddInvoice(Box::new(new)), false),
             PreimageSource::Given(preimage) => {
                 let sealed = self.keys.secrets().seal_preimage(&hash, preimage);
@@ -417,7 +426,7 @@ pub(super) fn has_given_preimage(invoice: &Invoice) -> bool {
 fn is_same(params: &InvoiceParams, issued: &CreatedInvoice, wanted: &InvoiceTerms, stored: &Invoice) -> bool {
     let (description, description_hash) = stored_description(params);
     let is_hash_right = match &params.origin {
-        PreimageSource::Own | PreimageSource::Stateless => true,
+        PreimageSource::Own | PreimageSource::Provisional | PreimageSource::Stateless => true,
         PreimageSource::Hold(_) | PreimageSource::Given(_) => issued.hash == stored.hash,
     };
     let terms = |terms: &InvoiceTerms| (terms.kind, terms.amount_msat, terms.min_final_cltv);

@@ -61,8 +61,14 @@ impl ConsoleService for ConsoleApi {
     }
 
     async fn login(&self, request: Request<LoginRequest>) -> RpcResult<LoginResponse> {
+        session::spend(&self.0, &request).await?;
         let (token, expires_at_ms) = session::seal(&self.0, &request, Purpose::Session);
         Ok(Response::new(LoginResponse { token, expires_at_ms }))
+    }
+
+    async fn logout(&self, request: Request<LogoutRequest>) -> RpcResult<LogoutResponse> {
+        session::spend(&self.0, &request).await?;
+        Ok(Response::new(LogoutResponse {}))
     }
 
     async fn get_session(&self, request: Request<GetSessionRequest>) -> RpcResult<GetSessionResponse> {

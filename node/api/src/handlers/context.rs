@@ -23,6 +23,7 @@ use mux_raft::machine::model::{Event, InvoiceState};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, RequestId, ScopedState, State};
 use mux_raft::trace;
 use mux_raft::types::{ApplicationId, LogIndex, NodePubkey, PaymentHash, Scope};
+use muxd_console::token::SpentHere;
 use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_replica::NodeWiring;
 use muxd_replica::certificates::CertificateInstaller;
@@ -150,8 +151,8 @@ pub struct SharedContext {
     pub(super) outages: OnceLock<watch::Sender<()>>,
     /// Locked while this replica checks the books.
     pub(super) books_check: Arc<Mutex<()>>,
-    /// Locked while a payer's invoice is checked against its application's limit and stored.
-    pub(super) address_turn: Mutex<()>,
+    /// The console's spent tokens that the Raft log does not have yet.
+    pub(super) spent_tokens: SpentHere,
     /// The log time of the latest backup that a client confirmed to this process, or 0.
     pub(super) verified_backup_ms: AtomicU64,
     /// Unset if the replica has no data directory.
@@ -241,7 +242,7 @@ impl Context {
             copy_checks: Arc::default(),
             outages: OnceLock::new(),
             books_check: Arc::default(),
-            address_turn: Mutex::default(),
+            spent_tokens: SpentHere::default(),
             verified_backup_ms: AtomicU64::new(0),
             backup_record: OnceLock::new(),
             cluster_events: parking_lot::Mutex::default(),

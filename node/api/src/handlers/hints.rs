@@ -39,6 +39,14 @@ pub(super) struct HintSelection {
 type FactsByNode = BTreeMap<NodePubkey, NodeFacts>;
 
 impl Context {
+    /// Returns the facts for an invoice that names a private channel only where the announced ones cannot carry its amount.
+    pub(super) fn discreet_node_facts(&self, amount: Msat) -> FactsByNode {
+        let mut facts = self.node_facts();
+        let reaches = facts.values_mut().filter_map(|known| known.reach.as_mut());
+        reaches.for_each(|reach| reach.hide_private_channel(amount.0));
+        facts
+    }
+
     pub(super) fn node_facts(&self) -> FactsByNode {
         match self.running_links.get() {
             Some(links) => links.node_facts(),

@@ -9,7 +9,7 @@ use mux_raft::types::{ApplicationId, Preimage};
 use muxd_lightning::invoice::{self, InvoiceDescription};
 use muxd_replica::lnurl::{InvoiceRequest, IssueError, Issuer, Payee, Payees};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// The timeout for creating an invoice. Wallets and their users do not wait longer.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,7 +18,8 @@ const ISSUE_TIMEOUT: Duration = Duration::from_secs(5);
 impl Issuer for Context {
     /// Creates a stateless invoice, which needs no quorum, unless there is a memo to store.
     async fn issue(&self, order: InvoiceRequest) -> Result<String, IssueError> {
-        let origin = if order.memo.is_empty() { PreimageSource::Stateless } else { PreimageSource::Own };
+        let origin =
+            if order.memo.is_empty() { PreimageSource::Stateless } else { PreimageSource::Provisional };
         let wanted = InvoiceParams {
             amount_msat: order.amount,
             description: InvoiceDescription::Hash(order.description_hash),
@@ -50,20 +51,8 @@ impl Issuer for Context {
         }
     }
 
-    /// Anyone can request an invoice, so half of the owner's limit of open invoices is kept for its own calls.
     async fn issue_for(&self, owner: ApplicationId, order: InvoiceRequest) -> Result<String, IssueError> {
-        let context = self.for_application(owner);
-        let limit = self.read_cluster(|state| state.application(owner)?.settings.open_invoices_max);
-        let Some(limit) = limit.filter(|_| !order.memo.is_empty()) else { return context.issue(order).await };
-        let limited = async {
-            let _turn = self.address_turn.lock().await;
-            if self.read_cluster(|state| state.open_stored_invoices(owner)) >= limit / 2 {
-                tracing::debug!(%owner, "refused a payer's invoice: half of the application's limit is open");
-                return Err(IssueError::Now);
-            }
-            context.issue(order).await
-        };
-        timeout(ISSUE_TIMEOUT, limited).await.unwrap_or(Err(IssueError::Now))
+        self.for_application(owner).issue(order).await
     }
 
     fn status_token(&self, payment_request: &str) -> Option<String> {

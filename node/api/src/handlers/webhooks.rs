@@ -11,7 +11,7 @@ use mux_proto::mux::raft::v1::{RelayResponse, ReportRequest};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::webhook_service_server::WebhookService;
 use mux_raft::machine::applications::{ApplicationCommand, NewWebhook, PaymentDeliveries};
-use mux_raft::machine::{Command, DeadLetter, Rejection, Reply, ScopedState, State, Webhook};
+use mux_raft::machine::{Command, DeadLetter, MissedEvents, Rejection, Reply, ScopedState, State, Webhook};
 use mux_raft::types::{ApplicationId, ReplicaId, Scope};
 use muxd_replica::audit;
 use muxd_replica::webhook::{Change, ConnectionPool, Message, Sender, SigningKey, Target};
@@ -40,6 +40,8 @@ struct FoundWebhook {
     owner: Option<ApplicationId>,
     payments: Option<PaymentDeliveries>,
     pending_events: u64,
+    /// For invoices, and for outgoing payments.
+    missed: [Option<MissedEvents>; 2],
 }
 
 impl FoundWebhook {
@@ -47,7 +49,20 @@ impl FoundWebhook {
         let (webhook, all) = (state.webhook(id)?.clone(), state.unscoped());
         let owner = all.webhook_owner(id);
         let pending_events = all.scoped(Scope::of(owner)).event_count_after(webhook.told.without_gap());
-        Some(Self { webhook, owner, payments: all.payment_deliveries(id).cloned(), pending_events })
+        let missed = [false, true].map(|of_payments| all.missed_events(id, of_payments));
+        Some(Self { webhook, owner, payments: all.payment_deliveries(id).cloned(), pending_events, missed })
+    }
+
+    /// Returns the command that removes an event from the dead letters, if it is one.
+    fn removal_of(&self, sequence: u64, is_payment: bool) -> Option<Command> {
+        let id = self.webhook.id;
+        let (dead, command) = if is_payment {
+            let command = ApplicationCommand::RemovePaymentDeadLetter { id, sequence };
+            (&self.payments.as_ref()?.dead, Command::Application(Box::new(command)))
+        } else {
+            (&self.webhook.dead, Command::RemoveDeadLetter { id, sequence })
+        };
+        dead.iter().any(|letter| letter.sequence == sequence).then_some(command)
     }
 }
 
@@ -181,6 +196,24 @@ impl WebhookService for Webhooks {
         }
         Ok(Response::new(proto::RedeliverEventResponse { attempt: Some(attempt), warnings }))
     }
+
+    async fn discard_dead_letters(
+        &self,
+        request: Request<proto::DiscardDeadLettersRequest>,
+    ) -> RpcResult<proto::DiscardDeadLettersResponse> {
+        let proto::DiscardDeadLettersRequest { id, sequence, payment } = *request.get_ref();
+        let which = sequence.map_or_else(|| "all".to_owned(), |sequence| format!("event {sequence}"));
+        audit::describe(&request, |_| format!("webhook {id}, {which}"));
+        let found = self.0.current(id).await?;
+        let command = match sequence {
+            None => Command::Application(Box::new(ApplicationCommand::DiscardDeadLetters { id })),
+            Some(sequence) => found.removal_of(sequence, payment).ok_or_else(|| {
+                ApiError::NotFound(format!("{which} is not a dead letter: see `muxcli webhook dead-letters`"))
+            })?,
+        };
+        self.0.submit(command, fresh_request(), deadline(request.metadata())).await?;
+        Ok(Response::new(proto::DiscardDeadLettersResponse {}))
+    }
 }
 
 impl Context {
@@ -247,16 +280,7 @@ impl Context {
         deadline: Instant,
     ) -> Option<String> {
         let proto::RedeliverEventRequest { id, sequence, payment } = event;
-        let found = self.find_webhook(id).ok()?;
-        let (dead, command) = if payment {
-            let command = ApplicationCommand::RemovePaymentDeadLetter { id, sequence };
-            (found.payments?.dead, Command::Application(Box::new(command)))
-        } else {
-            (found.webhook.dead, Command::RemoveDeadLetter { id, sequence })
-        };
-        if dead.iter().all(|letter| letter.sequence != sequence) {
-            return None;
-        }
+        let command = self.find_webhook(id).ok()?.removal_of(sequence, payment)?;
         let struck = self.submit(command, None, deadline).await;
         // If the webhook was removed, its dead letters were removed with it.
         let error = struck
@@ -338,7 +362,9 @@ fn event_not_found(found: &FoundWebhook, sequence: u64) -> ApiError {
 }
 
 fn info(context: &Context, found: FoundWebhook) -> proto::Webhook {
-    let FoundWebhook { webhook, owner, payments, pending_events } = found;
+    let FoundWebhook { webhook, owner, payments, pending_events, missed } = found;
+    let [missed, missed_payments] =
+        missed.map(|range| range.map(|MissedEvents { first, last }| proto::MissedEvents { first, last }));
     proto::Webhook {
         id: webhook.id,
         url: webhook.url,
@@ -347,6 +373,7 @@ fn info(context: &Context, found: FoundWebhook) -> proto::Webhook {
         created_at_ms: context.calendar().date(webhook.created_at_ms),
         delivered_sequence: webhook.told.without_gap(),
         pending_events,
+        missed,
         dead_letters: webhook.dead.into_iter().map(dead_letter).collect(),
         dead_letters_total: webhook.dead_total,
         application: context.application_name(owner),
@@ -354,6 +381,7 @@ fn info(context: &Context, found: FoundWebhook) -> proto::Webhook {
             delivered_sequence: payments.told.without_gap(),
             dead_letters: payments.dead.into_iter().map(dead_letter).collect(),
             dead_letters_total: payments.dead_total,
+            missed: missed_payments,
         }),
     }
 }

@@ -7,10 +7,9 @@ use clap::Args;
 use muxd_common::output;
 use muxd_replica::config::Problem;
 use muxd_replica::init::{
-    ClusterPlan, RecoveryFile, SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file,
-    write_cluster,
+    ClusterPlan, RecoveryFile, SecretName, secret_of, secret_of_recovery_file, write_cluster,
 };
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub(super) struct SecretArgs {
@@ -47,42 +46,22 @@ pub(super) fn print_secret(args: &SecretArgs) -> anyhow::Result<()> {
     super::print(&secret.map_err(anyhow::Error::msg)?)
 }
 
-/// Creates a cluster for the Helm chart and prints its Secret. If `writes_files` is set, also writes the files to `plan.dir`.
-pub(super) fn init(mut plan: ClusterPlan, writes_files: bool, name: &SecretName) -> anyhow::Result<()> {
+/// Creates a cluster for the Helm chart in `plan.dir`, and prints its Secret.
+pub(super) fn init(mut plan: ClusterPlan, name: &SecretName) -> anyhow::Result<()> {
     // These wildcards match the chart's Services for any release name.
     let services = name.namespace.iter().map(|namespace| format!("*.{namespace}.svc"));
     plan.hosts.extend(services.flat_map(|services| [format!("{services}.cluster.local"), services]));
-    let secret = if writes_files {
-        write_cluster(&plan).and_then(|_| secret_of(&plan.dir, name))
-    } else {
-        secret_of_new_cluster(&plan, name)
-    };
-    let secret = secret.map_err(anyhow::Error::msg)?;
-    let remedy = if writes_files {
-        format!(
-            "the Secret was not delivered: print it with `muxd kubernetes-secret --dir {}`",
-            plan.dir.display()
-        )
-    } else {
-        "the Secret was not delivered, and no cluster was created: run the command again".to_owned()
-    };
+    let secret = write_cluster(&plan).and_then(|_| secret_of(&plan.dir, name)).map_err(anyhow::Error::msg)?;
+    let dir = plan.dir.display();
+    let remedy = format!("the Secret was not delivered: print it with `muxd kubernetes-secret --dir {dir}`");
     output::print_secret(&secret, &remedy)?;
-    output::note(advice(writes_files.then_some(&plan.dir), &name.name));
+    output::note(format!(
+        "The cluster's files are in {dir}. Keep {dir}/recovery.toml offline: it has the seed, from which the node key and all \
+         preimages are derived. Store {dir}/ca.key and api-ca.key outside the cluster.\n\
+         Install the chart within a day, with cluster.existingSecret={}.",
+        name.name
+    ));
     Ok(())
-}
-
-fn advice(dir: Option<&Path>, secret: &str) -> String {
-    let backup = match dir {
-        Some(dir) => format!(
-            "The cluster's files are in {dir}. Keep {dir}/recovery.toml offline: it has the seed, from which the node key and all \
-             preimages are derived. Store {dir}/ca.key and api-ca.key outside the cluster.",
-            dir = dir.display()
-        ),
-        None => "No files were written. This Secret is the only copy of the seed, from which the node key and all preimages are \
-                 derived: keep a copy offline. The CA key for renewing certificates was discarded; use --dir to keep it."
-            .to_owned(),
-    };
-    format!("{backup}\nInstall the chart within a day, with cluster.existingSecret={secret}.")
 }
 
 /// Checks the cluster's feature level, if the chart's hook has passed it. The variable looks like a setting so that

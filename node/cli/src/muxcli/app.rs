@@ -81,8 +81,11 @@ async fn rotate(client: &mut Client, args: RotateAppArgs, as_json: bool) -> Resu
         &file_stem,
         format!("--root-key-id {root_key_id}"),
     )?;
-    let request =
-        proto::RotateApplicationRequest { application: application.id, root_key_id, keep_old: args.keep_old };
+    let request = proto::RotateApplicationRequest {
+        application: application.id.clone(),
+        root_key_id,
+        keep_old: args.keep_old,
+    };
     let result = if application.budget.is_some() && !args.receive_only {
         client.become_budget_admin()?;
         let rotate = async |api: &mut ApplicationApi, request| {
@@ -92,7 +95,30 @@ async fn rotate(client: &mut Client, args: RotateAppArgs, as_json: bool) -> Resu
     } else {
         client.call(CallEffect::Idempotent, request, ApplicationApi::rotate_application).await
     };
-    target.deliver(result, as_json)
+    target.deliver(result, as_json)?;
+    if !args.keep_old {
+        warn_of_open_work(&application, "give it the new macaroon");
+    }
+    Ok(())
+}
+
+/// Names what is at stake when an application loses a macaroon.
+pub(super) fn warn_of_open_work(application: &Application, remedy: &str) {
+    let Application { name, accepted_invoices, payments_in_flight, .. } = application;
+    if (*accepted_invoices, *payments_in_flight) != (0, 0) {
+        output::warn(&[format!(
+            "application {name} has {accepted_invoices} accepted invoices and {payments_in_flight} payments in flight. \
+             It loses an accepted payment that it does not settle before the deadline, so {remedy}"
+        )]);
+    }
+}
+
+/// Returns the application that has this root key, if the caller may list it.
+pub(super) async fn with_root_key(client: &mut Client, id: u64) -> Option<Application> {
+    let request = proto::ListApplicationsRequest::default();
+    let all =
+        client.call(CallEffect::Reads, request, ApplicationApi::list_applications).await.ok()?.applications;
+    all.into_iter().find(|one| one.root_key_ids.contains(&id))
 }
 
 async fn set(client: &mut Client, args: SetAppArgs) -> Result<Application, Failure> {
@@ -142,14 +168,14 @@ async fn remove(client: &mut Client, name: &str, is_confirmed: bool, as_json: bo
     if !is_confirmed {
         confirm(
             &view::to_text(&application),
-            "Revoke its macaroons, disable its offers, and delete its budget, webhooks and Lightning addresses?",
+            "Revoke its macaroons, cancel its open invoices, disable its offers, and delete its budget, webhooks and Lightning addresses?",
         )?;
     }
     let request = proto::RemoveApplicationRequest { application: application.id };
     let removed = client.call(CallEffect::Idempotent, request, ApplicationApi::remove_application).await?;
     let Application { name, id, .. } = &removed;
     let text = format!(
-        "removed application {name}; its open invoices stay payable\n\
+        "removed application {name}, and canceled its open invoices\n\
          to give it access to its data again, run: muxcli app add {name} --id {id}\n"
     );
     output::print(&render(as_json, &view::to_json(&removed), &text))

@@ -3,14 +3,15 @@
 mod join;
 
 use super::args::{AddFrontNodeArgs, FrontNodeCommand};
-use super::connect::Client;
+use super::connect::{Client, SendingApi};
 use super::disable_wait::wait;
+use super::failover::CallEffect;
 use super::failure::Failure;
 use super::htlc::pubkey;
 use super::output::{health, json, node_name, note, render, short, table};
 use mux_proto::mux::v1::{
-    AddFrontNodeRequest, FrontNodeEndpoint, FrontNodeInfo, FrontNodeMode, GetStatusRequest,
-    ListFrontNodesRequest, RemoveFrontNodeRequest, SetFrontNodeModeRequest,
+    AddFrontNodeRequest, FrontNodeEndpoint, FrontNodeInfo, FrontNodeMode, GetSendingStatusRequest,
+    GetStatusRequest, ListFrontNodesRequest, RemoveFrontNodeRequest, SetFrontNodeModeRequest,
 };
 use mux_raft::text_file;
 use mux_raft::types::Msat;
@@ -167,6 +168,15 @@ async fn disable_and_wait(client: &mut Client, node: &str, as_json: bool) -> Res
     let others = others.map_err(Failure::of_read)?.into_inner().front_nodes;
     if others.iter().all(|other| other.disabled) {
         note("warning: no front node is enabled, so invoices cannot be created until you enable one");
+    }
+    // A macaroon may permit the rest of the command, but not this call.
+    let sending =
+        client.call(CallEffect::Reads, GetSendingStatusRequest {}, SendingApi::get_sending_status).await;
+    let payers = sending.map(|status| status.nodes).unwrap_or_default();
+    if !payers.is_empty() && payers.iter().all(|payer| payer.disabled) {
+        note(
+            "no paying node is enabled: each new outgoing payment waits within its timeout (60 s by default) until you enable one",
+        );
     }
     let open = wait(client, &pubkey, &alias).await?;
     if as_json {

@@ -25,7 +25,7 @@ pub(super) async fn run(client: &mut Client, amount: Option<Msat>, as_json: bool
         ("Largest receivable payment", format_amount(answer.receivable_msat)),
         ("After losing any one node", format_amount(answer.receivable_after_loss_msat)),
     ]);
-    let header = ["FRONT NODE", "HINT", "REACHABLE", "ZONE", "MAIN PEER", "SCORE", "NOTE"];
+    let header = ["FRONT NODE", "HINT", "REACHABLE", "OUTBOUND", "ZONE", "MAIN PEER", "SCORE", "NOTE"];
     Ok(format!("{totals}\n{}", table(&header, answer.front_nodes.iter().map(to_row))))
 }
 
@@ -39,6 +39,7 @@ fn to_row(node: &HintCandidate) -> Vec<String> {
             hops => format!("{hops} hops"),
         },
         node.reachable_msat.map_or_else(|| "unknown".to_owned(), format_amount),
+        node.outbound_msat.map_or_else(|| "unknown".to_owned(), format_amount),
         or_dash(node.zone.clone()),
         or_dash(short(&node.main_peer)),
         or_dash(if node.main_peer.is_empty() { String::new() } else { node.main_peer_score.to_string() }),
@@ -55,6 +56,7 @@ fn to_json(node: &HintCandidate) -> Value {
         "zone": node.zone,
         "hops": node.hops,
         "reachable_msat": node.reachable_msat,
+        "outbound_msat": node.outbound_msat,
         "main_peer": has_peer.then(|| hex::encode(&node.main_peer)),
         "main_peer_score": has_peer.then_some(node.main_peer_score),
         "note": node.note,

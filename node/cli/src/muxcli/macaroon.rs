@@ -1,5 +1,6 @@
 //! `muxcli bakemacaroon` and `muxcli macaroon`.
 
+use super::app;
 use super::connect::{ApplicationApi, Client};
 use super::failover::CallEffect;
 use super::failure::Failure;
@@ -132,7 +133,8 @@ pub(super) async fn run(
     }
 }
 
-async fn revoke(client: &Client, id: u64, as_json: bool) -> Result<String, Failure> {
+async fn revoke(client: &mut Client, id: u64, as_json: bool) -> Result<String, Failure> {
+    let owner = app::with_root_key(client, id).await;
     let request = client.request(DeleteMacaroonIdRequest { root_key_id: id });
     let answer = client.lightning().delete_macaroon_id(request).await.map_err(Failure::of_write)?;
     let was_listed = answer.into_inner().deleted;
@@ -141,6 +143,12 @@ async fn revoke(client: &Client, id: u64, as_json: bool) -> Result<String, Failu
             "the cluster had never seen root key {id}, or had already revoked it. If you mistyped the id, the \
              macaroon that you meant still works: see `muxcli macaroon list`"
         )]);
+    }
+    if let Some(owner) = owner.filter(|owner| owner.root_key_ids == [id]) {
+        app::warn_of_open_work(
+            &owner,
+            &format!("give it a new macaroon with `muxcli app rotate {}`", owner.name),
+        );
     }
     let text = format!("revoked root key {id} and all macaroons signed with it\n");
     Ok(render(

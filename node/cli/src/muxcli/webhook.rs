@@ -6,8 +6,9 @@ use super::failure::Failure;
 use super::output::{json, print_secret, render, short, table, warn, yes};
 use clap::Subcommand;
 use mux_proto::mux::v1::{
-    AddWebhookRequest, Attempt, DeadLetter, GetWebhookSecretRequest, ListWebhooksRequest,
-    RedeliverEventRequest, RemoveWebhookRequest, TestWebhookRequest, UpdateWebhookRequest, Webhook,
+    AddWebhookRequest, Attempt, DeadLetter, DiscardDeadLettersRequest, GetWebhookSecretRequest,
+    ListWebhooksRequest, MissedEvents, RedeliverEventRequest, RemoveWebhookRequest, TestWebhookRequest,
+    UpdateWebhookRequest, Webhook,
 };
 use muxd_common::input::count::count;
 use muxd_common::input::switch::switch;
@@ -100,6 +101,21 @@ pub enum WebhookCommand {
         #[arg(long)]
         payment: bool,
     },
+    /// Remove dead letters without delivering them.
+    Discard {
+        /// Id of the webhook.
+        #[arg(value_parser = count::<u64>)]
+        id: u64,
+        /// Sequence number of the event, as shown by `dead-letters`.
+        #[arg(value_parser = count::<u64>, required_unless_present = "all")]
+        sequence: Option<u64>,
+        /// The event is that of an outgoing payment.
+        #[arg(long)]
+        payment: bool,
+        /// Discard all dead letters, and the ranges of missed events.
+        #[arg(long, conflicts_with_all = ["sequence", "payment"])]
+        all: bool,
+    },
 }
 
 pub(super) async fn run(
@@ -151,6 +167,11 @@ pub(super) async fn run(
             let answer = client.webhooks().test_webhook(request).await.map_err(Failure::of_read)?;
             format_attempt(&answer.into_inner().attempt.unwrap_or_default(), as_json)
         }
+        WebhookCommand::Discard { id, sequence, payment, .. } => {
+            let request = client.request(DiscardDeadLettersRequest { id, sequence, payment });
+            client.webhooks().discard_dead_letters(request).await.map_err(Failure::of_write)?;
+            Ok(render(as_json, &value!({ "discarded": true }), "discarded\n"))
+        }
         WebhookCommand::DeadLetters { id } => dead_letters(client, id, as_json).await,
         WebhookCommand::Redeliver { id, sequence, payment } => {
             let request = RedeliverEventRequest { id, sequence, payment };
@@ -200,19 +221,31 @@ async fn dead_letters(client: &Client, id: Option<u64>, as_json: bool) -> Result
     if let Some(id) = id.filter(|id| webhooks.iter().all(|webhook| webhook.id != *id)) {
         return Err(Failure::Refused(format!("webhook {id} does not exist")));
     }
-    let (mut invoices, mut payments) = (Vec::new(), Vec::new());
+    let (mut invoices, mut payments, mut missed) = (Vec::new(), Vec::new(), Vec::new());
     for webhook in webhooks.iter().filter(|webhook| id.is_none_or(|id| id == webhook.id)) {
         invoices.extend(webhook.dead_letters.iter().map(|letter| (webhook.id, letter)));
         let letters = webhook.payments.iter().flat_map(|progress| &progress.dead_letters);
         payments.extend(letters.map(|letter| (webhook.id, letter)));
+        let ranges =
+            [("invoice", webhook.missed), ("payment", webhook.payments.as_ref().and_then(|all| all.missed))];
+        missed.extend(ranges.into_iter().filter_map(|(topic, range)| Some((webhook.id, topic, range?))));
     }
     if as_json {
         let [invoices, payments] = [invoices, payments].map(|letters| {
             letters.into_iter().map(|(id, letter)| letter_to_json(id, letter)).collect::<Vec<_>>()
         });
-        return Ok(json(&value!({ "dead_letters": invoices, "payment_dead_letters": payments })));
+        let missed = Vec::from_iter(missed.into_iter().map(|(id, topic, MissedEvents { first, last })| {
+            value!({ "webhook": id, "topic": topic, "first": first, "last": last })
+        }));
+        return Ok(json(
+            &value!({ "dead_letters": invoices, "payment_dead_letters": payments, "missed": missed }),
+        ));
     }
-    let mut parts = Vec::new();
+    let mut parts = Vec::from_iter(missed.into_iter().map(|(id, topic, MissedEvents { first, last })| {
+        format!(
+            "Webhook {id} missed {topic} events from {first} to {last}, because retention removed them.\n"
+        )
+    }));
     if !invoices.is_empty() {
         parts.push(letter_table("INVOICE", &invoices));
     }

@@ -58,12 +58,15 @@ function webhookCard(webhook, failure, refresh) {
     ...webhook.dead_letters.map((letter) => ({ ...letter, payment: false })),
     ...(webhook.payments?.dead_letters ?? []).map((letter) => ({ ...letter, payment: true })),
   ];
+  const missed = Object.entries({ invoice: webhook.missed, payment: webhook.payments?.missed }).flatMap(([topic, range]) =>
+    range ? [`Retention removed undelivered ${topic} events from ${range.first} to ${range.last}.`] : [],
+  );
   const state = webhook.paused
     ? badge("plain", "Paused")
     : failure
       ? badge("bad", "Failing")
-      : letters.length
-        ? badge("warn", "Has dead letters")
+      : letters.length || missed.length
+        ? badge("warn", letters.length ? "Has dead letters" : "Has missed events")
         : badge("good", "Delivering");
   const test = async () => {
     const { attempt } = await post("webhook/test", { id });
@@ -117,6 +120,7 @@ function webhookCard(webhook, failure, refresh) {
     h("p", {}, h("code", {}, foreign(webhook.url))),
     application && h("p", {}, "Only for the application ", foreign(application), "."),
     h("p.muted", {}, `${plural(webhook.pending_events, "event")} pending, ${plural(letters.length, "dead letter")}.`),
+    missed.map((text) => h("p.verdict.warn", {}, text)),
     failure &&
       h(
         "p.verdict.bad",

@@ -110,12 +110,10 @@ impl Config {
             let remedy = "set it to true, or force-close the channel yourself when the alarm fires";
             warnings.push(Problem::new("links.rescue", wrong, remedy));
         }
-        let margin = self.links.rescue_margin_blocks;
-        if (*RESCUE_MARGIN_BLOCKS.start()..RESCUE_MARGIN_MIN).contains(&margin) {
-            let wrong = format!(
-                "{margin} is raised to {RESCUE_MARGIN_MIN}: LND could fail the HTLC before its channel is closed"
-            );
-            let remedy = format!("remove the line, or use {RESCUE_MARGIN_MIN} or more");
+        // `muxd init` has written such values, so they are also in recovery files.
+        if let Some(margin @ 1..=RESCUE_MARGIN_MIN) = self.links.rescue_margin_blocks {
+            let wrong = format!("{margin} is ignored: LND could fail the HTLC before its channel is closed");
+            let remedy = format!("remove the line, or use more than {RESCUE_MARGIN_MIN}");
             warnings.push(Problem::new("links.rescue_margin_blocks", wrong, remedy));
         }
         if self.lnmux.return_preimage {
@@ -290,10 +288,13 @@ impl Config {
             let remedy = format!("use {least} to {most}; 10000 is the default");
             problems.push(Problem::new("links.degraded_after_ms", wrong, remedy));
         }
-        if !RESCUE_MARGIN_BLOCKS.contains(&links.rescue_margin_blocks) {
-            let (least, most) = (RESCUE_MARGIN_MIN, RESCUE_MARGIN_BLOCKS.end());
-            let wrong = format!("{} blocks is out of range", links.rescue_margin_blocks);
-            let remedy = format!("use {least} to {most}; {least} is the default");
+        if let Some(margin) = links.rescue_margin_blocks.filter(|one| !RESCUE_MARGIN_BLOCKS.contains(one)) {
+            let wrong = format!("{margin} blocks is out of range");
+            let remedy = format!(
+                "remove the line, or use {} to {}",
+                RESCUE_MARGIN_MIN + 1,
+                RESCUE_MARGIN_BLOCKS.end()
+            );
             problems.push(Problem::new("links.rescue_margin_blocks", wrong, remedy));
         }
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 /// A replica's configuration.
@@ -258,11 +258,25 @@ pub struct Metrics {
     /// HTTP listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
+    /// The networks that may read `/metrics` besides this machine, if `listen` is a wildcard address.
+    #[serde(deserialize_with = "list_of", skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<Network>,
+}
+
+impl Metrics {
+    /// Returns whether a client may read the metrics, which show the revenue. An explicit listen address admits all that reach it.
+    #[must_use]
+    pub fn admits(&self, client: IpAddr) -> bool {
+        let client = client.to_canonical();
+        !self.listen.ip().is_unspecified()
+            || client.is_loopback()
+            || self.allow.iter().any(|one| one.contains(client))
+    }
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 9_101)) }
+        Self { listen: SocketAddr::from(([127, 0, 0, 1], 9_101)), allow: Vec::new() }
     }
 }
 
@@ -376,8 +390,9 @@ pub struct Links {
     /// Whether to force-close a channel instead of losing a settled HTLC on it. The macaroon must permit this.
     pub rescue: bool,
     /// Safety margin of the protective force-close: the alarm fires and the channel is closed this many blocks before
-    /// it would be too late to claim the HTLC.
-    pub rescue_margin_blocks: u32,
+    /// it would be too late to claim the HTLC. Unset, it follows the cluster's `margin_blocks`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rescue_margin_blocks: Option<u32>,
 }
 
 impl Default for Links {
@@ -386,7 +401,7 @@ impl Default for Links {
             quorum_lost_after_ms: 3_000,
             degraded_after_ms: 10_000,
             rescue: true,
-            rescue_margin_blocks: muxd_front_node::deltas::RESCUE_MARGIN_MIN,
+            rescue_margin_blocks: None,
         }
     }
 }

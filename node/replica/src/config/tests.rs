@@ -395,11 +395,22 @@ fn a_log_filter_word_that_is_neither_a_level_nor_a_module_causes_a_warning() {
 }
 
 #[test]
+fn a_wildcard_listener_shows_the_metrics_only_to_this_machine_and_to_allowed_networks() {
+    let (_dir, file) = dir_with_config(EXAMPLE);
+    for (listen, expected) in [("[::]:9101", [true, true, false]), ("10.0.0.1:9101", [true; 3])] {
+        let settings = [format!("metrics.listen={listen}"), r#"metrics.allow=["10.1.0.0/16"]"#.to_owned()];
+        let metrics = Config::examine(&file, &settings).unwrap().config.metrics;
+        let clients = ["::ffff:127.0.0.1", "::ffff:10.1.2.3", "10.2.0.1"];
+        assert_eq!(clients.map(|client| metrics.admits(client.parse().unwrap())), expected);
+    }
+}
+
+#[test]
 fn a_disabled_or_late_force_close_is_accepted_with_a_warning() {
     let (_dir, file) = dir_with_config(EXAMPLE);
     for (setting, text) in [
         ("links.rescue=false", "hold invoices are unprotected"),
-        ("links.rescue_margin_blocks=4", "4 is raised to 8"),
+        ("links.rescue_margin_blocks=4", "4 is ignored"),
     ] {
         let examined = Config::examine(&file, &[setting.to_owned()]).unwrap();
         assert_eq!((examined.problems.len(), examined.warnings.len()), (0, 1), "{setting}");

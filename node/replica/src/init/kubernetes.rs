@@ -1,7 +1,6 @@
 //! Renders a cluster's files as the Kubernetes Secret that the chart in `deploy/helm/mux` mounts.
 
-use super::contents::contents;
-use super::{ClusterPlan, InitError, RecoveryFile, RestoredChanges, file_error};
+use super::{InitError, RecoveryFile, RestoredChanges, file_error};
 use crate::credentials::KEY_FILE;
 use crate::founding_order::FILE as ORDER_FILE;
 use base64::Engine as _;
@@ -18,17 +17,6 @@ pub struct SecretName {
     pub name: String,
     /// The Secret's namespace. `None` uses the namespace of the kubectl context.
     pub namespace: Option<String>,
-}
-
-/// Generates a new cluster and returns its Secret manifest without writing any files. The manifest is the only copy of
-/// the cluster's secrets, and the CA key is discarded.
-///
-/// # Errors
-/// [`InitError`]
-pub fn secret_of_new_cluster(plan: &ClusterPlan, name: &SecretName) -> Result<Zeroizing<String>, InitError> {
-    plan.check()?;
-    let files = contents(plan, &[], super::render::config)?.into_iter().map(|file| (file.name, file.content));
-    manifest(files.collect(), name)
 }
 
 /// Returns the Secret manifest for a directory that [`write_cluster`](super::write_cluster) wrote, including replicas

@@ -225,20 +225,15 @@ fn the_secret_for_the_chart_contains_the_pods_files_but_not_the_ca_key() {
     let (_dir, plan) = temporary_plan();
     let name = SecretName { name: "mux-cluster".into(), namespace: Some("pay".into()) };
     let parsed = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
-    let new = parsed(&secret_of_new_cluster(&plan, &name).unwrap());
-    assert!(!plan.dir.exists(), "nothing is written");
-    assert_eq!(new["metadata"], serde_json::json!({"name": "mux-cluster", "namespace": "pay"}));
-
     write_cluster(&plan).unwrap();
     let written = parsed(&secret_of(&plan.dir, &name).unwrap());
     let keys = |secret: &serde_json::Value| -> Vec<String> {
         secret["data"].as_object().unwrap().keys().cloned().collect()
     };
-    assert_eq!(keys(&new), keys(&written));
+    assert_eq!(written["metadata"], serde_json::json!({"name": "mux-cluster", "namespace": "pay"}));
     let own = (1..=3).flat_map(|id| [format!("replica-{id}.key"), format!("replica-{id}.pem")]);
     let shared = ["admin.macaroon", "api.key", "api.pem", "backup.key", "ca.pem", "founding-order", "seed"];
     let mut expected: Vec<String> = own.chain(shared.map(str::to_owned)).collect();
     expected.sort();
     assert_eq!(keys(&written), expected);
-    assert_ne!(new["data"]["seed"], written["data"]["seed"], "every cluster has its own");
 }

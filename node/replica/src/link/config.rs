@@ -94,23 +94,23 @@ impl Default for LinkTiming {
 #[derive(Clone, Copy, Debug)]
 pub struct RescueConfig {
     /// Number of blocks before `incoming_expiry - 16` at which the alarm is raised (16 is LND's own broadcast delta).
-    /// Lower values count as the default, 8, which stands for 22 once the cluster's `margin_blocks` is at least 18.
-    pub margin_blocks: BlockHeight,
+    /// `None` follows the cluster's `margin_blocks`.
+    pub margin_blocks: Option<BlockHeight>,
     /// Whether to force-close the channel in addition to raising the alarm, if the macaroon permits it.
     pub force_close: bool,
 }
 
 impl RescueConfig {
-    /// Returns the margin that a value of `margin_blocks` stands for. `muxd init` has always written the default into the file.
-    pub(super) fn margin(configured: BlockHeight, state: &State, key: &CircuitKey) -> BlockHeight {
-        let is_wide = configured <= RESCUE_MARGIN_MIN && state.has_wide_margin(key);
-        if is_wide { RESCUE_MARGIN_WIDE } else { configured.max(RESCUE_MARGIN_MIN) }
+    /// Returns the margin for one HTLC. A value that is too low to protect it counts as none.
+    pub(super) fn margin(configured: Option<BlockHeight>, state: &State, key: &CircuitKey) -> BlockHeight {
+        let automatic = || if state.has_wide_margin(key) { RESCUE_MARGIN_WIDE } else { RESCUE_MARGIN_MIN };
+        configured.filter(|blocks| *blocks > RESCUE_MARGIN_MIN).unwrap_or_else(automatic)
     }
 }
 
 impl Default for RescueConfig {
     fn default() -> Self {
-        Self { margin_blocks: RESCUE_MARGIN_MIN, force_close: true }
+        Self { margin_blocks: None, force_close: true }
     }
 }
 

@@ -74,7 +74,7 @@ pub(crate) struct CoreConfig {
     pub(crate) report_interval_ms: MonotonicMs,
     /// Number of blocks before `incoming_expiry - 16` at which a decided HTLC raises the alarm (16 is LND's own
     /// broadcast delta).
-    pub(crate) rescue_margin: BlockHeight,
+    pub(crate) rescue_margin: Option<BlockHeight>,
     /// Whether to force-close the HTLC's channel when the alarm is raised.
     pub(crate) force_close: bool,
 }

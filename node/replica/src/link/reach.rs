@@ -13,8 +13,8 @@ use std::sync::Arc;
 /// The largest CLTV delta of a peer that a two-hop hint may use. LDK allows 1,008 blocks for the whole route.
 const ENTRY_DELTA_MAX: u16 = 432;
 
-/// A node gets a two-hop hint if a private channel has this many times the liquidity of all its public channels. The
-/// hint reveals that channel, so a node with enough public liquidity gets none.
+/// A node can get a two-hop hint if a private channel has this many times the liquidity of all its public channels. The
+/// hint reveals that channel: see [`Reach::hide_private_channel`].
 pub(crate) const PRIVATE_FACTOR: u64 = 10;
 
 /// A channel in LND's list.
@@ -27,6 +27,8 @@ pub struct ListedChannel {
     /// The scid under which the peer forwards to the node. An alias does not reveal the funding output.
     hint_scid: u64,
     min_htlc_msat: u64,
+    /// What `ListChannels` shows while the node does not respond.
+    pub(crate) inactive: lnrpc::Channel,
 }
 
 impl ListedChannel {
@@ -39,6 +41,20 @@ impl ListedChannel {
             is_private: listed.private,
             hint_scid: if listed.peer_scid_alias == 0 { listed.chan_id } else { listed.peer_scid_alias },
             min_htlc_msat: listed.remote_constraints.unwrap_or_default().min_htlc_msat,
+            inactive: lnrpc::Channel {
+                remote_pubkey: listed.remote_pubkey.clone(),
+                channel_point: listed.channel_point.clone(),
+                chan_id: listed.chan_id,
+                capacity: listed.capacity,
+                local_balance: listed.local_balance,
+                remote_balance: listed.remote_balance,
+                private: listed.private,
+                initiator: listed.initiator,
+                commitment_type: listed.commitment_type,
+                local_constraints: listed.local_constraints,
+                remote_constraints: listed.remote_constraints,
+                ..lnrpc::Channel::default()
+            },
         })
     }
 
@@ -106,6 +122,11 @@ impl Visibility {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reach {
     pub liquidity_msat: u64,
+    /// The part of that liquidity in announced channels, and the smallest HTLC that one of those accepts.
+    pub public_msat: u64,
+    pub public_min_msat: u64,
+    /// What the node can send over all its active channels.
+    pub outbound_msat: u64,
     /// The smallest HTLC that one of the channels accepts.
     pub min_htlc_msat: u64,
     /// The peer that provides most of the liquidity, and its score.
@@ -122,6 +143,15 @@ pub struct Reach {
 }
 
 impl Reach {
+    /// Leaves the private channel out if the announced ones can carry the amount.
+    pub fn hide_private_channel(&mut self, amount_msat: u64) {
+        let is_carried =
+            self.public_msat >= amount_msat.max(1) && !(1..self.public_min_msat).contains(&amount_msat);
+        if is_carried {
+            (self.entry_hop, self.liquidity_msat) = (None, self.public_msat);
+        }
+    }
+
     /// Adds the entry hop's limits to a blinded path over it, because the payer cannot look that channel up. Payers apply the
     /// limits to the amount without the path's fees.
     pub fn limit_path(&self, path: &mut PaymentPath) {
@@ -168,6 +198,14 @@ impl Reach {
         };
         Self {
             liquidity_msat: by_peer.values().copied().fold(0, u64::saturating_add),
+            public_msat,
+            public_min_msat: reachable
+                .iter()
+                .filter(|one| !facts.is_hidden(one))
+                .map(min_htlc)
+                .min()
+                .unwrap_or(0),
+            outbound_msat: list.channels.iter().map(|one| one.spendable_msat).fold(0, u64::saturating_add),
             min_htlc_msat: reachable.iter().map(min_htlc).min().unwrap_or(0),
             main_peer: main_peer.map(|peer| (peer, score_of(peer, list, facts))),
             entry_hop: entry.map(|(_, hop)| hop),
@@ -299,8 +337,12 @@ mod tests {
             scores: [(NodePubkey([6; 33]), 77)].into(),
             ..Default::default()
         };
-        let expected =
-            Reach { liquidity_msat: 7_000, main_peer: Some((NodePubkey([6; 33]), 77)), ..Reach::default() };
+        let expected = Reach {
+            liquidity_msat: 7_000,
+            public_msat: 7_000,
+            main_peer: Some((NodePubkey([6; 33]), 77)),
+            ..Reach::default()
+        };
         assert_eq!(reach(&channels, &facts), expected);
         for (one, why) in
             channels[1..5].iter().zip(["no active", "no public route", "no free HTLC slot", "disabled"])
@@ -364,6 +406,12 @@ mod tests {
             [with_public(1, &facts), with_public(2, &facts), with_public(99, &unannounced)],
             [21_000, 2_000, 20_000]
         );
+        let is_named = |amount_msat| {
+            let mut found = reach(&[private(2, 20), channel(9, 1)], &facts);
+            found.hide_private_channel(amount_msat);
+            found.entry_hop.is_some()
+        };
+        assert_eq!([0, 1_000, 1_001].map(is_named), [false, false, true]);
         let refused = reach(&channels, &GraphFacts { is_refused: true, ..Default::default() });
         assert!(refused.liquidity_msat == 0 && refused.obstacle.unwrap().contains("GetChanInfo"));
     }

@@ -62,8 +62,17 @@ pub struct FrontNodeView {
     /// False during the outages of a flapping link.
     pub is_changing: bool,
     pub(crate) channels: Arc<[ListedChannel]>,
+    /// The latest list on any connection of this process.
+    last_channels: Option<Arc<[ListedChannel]>>,
     /// Whether the node is connected, but its chain backend does not respond.
     pub(crate) is_chain_stalled: bool,
+}
+
+impl FrontNodeView {
+    /// Returns the channels that the node has last listed, all inactive, or `None` if it has never responded to this process.
+    pub fn last_known_channels(&self) -> Option<impl Iterator<Item = &mux_proto::lnrpc::Channel>> {
+        Some(self.last_channels.as_ref()?.iter().map(|one| &one.inactive))
+    }
 }
 
 /// The part of a [`FrontNodeView`] that each new invoice needs for its route hints.
@@ -101,6 +110,7 @@ pub(super) struct CurrentConnection {
     /// The results of the latest permission checks, which also stay known.
     protection: Arc<RwLock<ProtectionGaps>>,
     refuses_blinded: Arc<RwLock<bool>>,
+    last_channels: Arc<RwLock<Option<Arc<[ListedChannel]>>>>,
     release: Arc<RwLock<Option<NodeRelease>>>,
     earliest_expiry: Arc<RwLock<Option<BlockHeight>>>,
     condition: Arc<RwLock<LinkCondition>>,
@@ -251,6 +261,9 @@ impl CurrentConnection {
     }
 
     pub(super) fn listed(&self, list: ChannelList) {
+        if list.is_known {
+            *self.last_channels.write() = Some(Arc::clone(&list.channels));
+        }
         if let Some(connection) = &*self.connection.read() {
             connection.lists.send_replace(list);
         }
@@ -288,6 +301,7 @@ impl CurrentConnection {
                 .as_ref()
                 .map(|one| Arc::clone(&one.lists.borrow().channels))
                 .unwrap_or_default(),
+            last_channels: self.last_channels.read().clone(),
             is_chain_stalled: connection
                 .as_ref()
                 .is_some_and(|one| one.info_at.elapsed() > CHAIN_STALLED_AFTER),

@@ -14,8 +14,10 @@ use futures::future::{Either, Ready, ready};
 use http::{HeaderMap, Request, Response};
 use mux_raft::clock::Clock;
 use mux_raft::consensus::Consensus;
+use mux_raft::machine::spent_tokens::SpentToken;
 use mux_raft::network::InboundConnectionInfo;
-use muxd_console::token::{Purpose, TokenError, TokenKey};
+use mux_raft::types::ApplicationId;
+use muxd_console::token::{self, Purpose, TokenError, TokenKey};
 use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;
@@ -160,6 +162,7 @@ impl MacaroonAuthorizer {
         let (verifier, newest) = self
             .verifier_of(given.as_ref().map(|bytes| bytes.as_slice()).unwrap_or_default())
             .map_err(|missing| tonic::Status::unavailable(missing.to_string()))?;
+        let token_id = given.as_ref().ok().and_then(|bytes| token::id_of(bytes));
         let opened = given.and_then(|bytes| verifier.open(&bytes, path, caller.now_ms));
         let permitted = (opened.as_ref().map_err(Refusal::clone))
             .and_then(|(macaroon, _)| verifier.bakery.verify(macaroon, &caller, &*self.keys))
@@ -202,6 +205,10 @@ impl MacaroonAuthorizer {
             }
             Credential::AdminToken | Credential::None | Credential::Invalid => (None, None, false),
         };
+        let owner = application.map(ApplicationId::budget_key).or(id);
+        if let (Some(id), Ok((_, Some(purpose)))) = (token_id, &opened) {
+            request.extensions_mut().insert(SpentToken { owner, id, keep_ms: purpose.keep_ms() });
+        }
         // Without a keyring, nothing ends the other credentials.
         if is_revocable || self.rotation.is_some() {
             let (credential_key, is_revocable) = (verifier.number, is_revocable || verifier.number < newest);
@@ -256,7 +263,7 @@ impl Verifier {
     ) -> Result<(Zeroizing<Vec<u8>>, Option<Purpose>), Refusal> {
         let (macaroon, purpose) = self.tokens.open(sent, now_ms).map_err(|error| match error {
             TokenError::Foreign => Refusal::Foreign,
-            TokenError::TicketExpired | TokenError::SessionExpired => Refusal::Expired(error.to_string()),
+            _ => Refusal::Expired(error.to_string()),
         })?;
         let is_valid = match purpose {
             None => true,

@@ -63,7 +63,7 @@ impl Sender {
         loop {
             let closed = self.watches.lock().track(hash, request.tag);
             let (mut fate, tried) = (RequestDelivery::Pending, tried.entry(request.node).or_default());
-            if request.only_tracks() {
+            if request.only_tracks() && !request.waits() {
                 // Nothing is sent, and only the node's record can end the attempt, so that no other node pays.
                 (fate, permit) = (RequestDelivery::Refused(Cause::OtherClient.failure()), None);
             }
@@ -87,7 +87,8 @@ impl Sender {
             // A replica that is shutting down leaves the next attempt to the others, if LND shows them the failure.
             permit = match &outcome {
                 Outcome::Failed(failure)
-                    if failure.reason == FailureReason::Refused || Cause::of(failure) == Cause::TooSlow =>
+                    if failure.reason == FailureReason::Refused
+                        || matches!(Cause::of(failure), Cause::TooSlow | Cause::Disabled) =>
                 {
                     Some(self.permits.force())
                 }
@@ -127,7 +128,7 @@ impl Sender {
         })
     }
 
-    async fn plan_next(
+    pub(super) async fn plan_next(
         &self,
         hash: &PaymentHash,
         tag: AttemptTag,
@@ -198,6 +199,9 @@ impl AttemptTracker<'_> {
     /// Returns the attempt's outcome as soon as it is proven.
     async fn run(mut self, permit: Option<SendPermit>) -> Outcome {
         let is_sender = permit.is_some();
+        if self.request.waits() {
+            return self.sender.wait_for_node(&self.hash, self.request.tag, is_sender).await;
+        }
         let outcome = self.prove(permit).await;
         let lacks_route = matches!(&outcome, Outcome::Failed(failure)
             if matches!(failure.reason, FailureReason::NoRoute | FailureReason::InsufficientBalance));

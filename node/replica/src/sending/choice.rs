@@ -65,7 +65,7 @@ pub(super) fn interruptions(node: NodePubkey, paths: &BlindedPaths, failed: &[At
     let mut failures =
         failed.iter().filter(|one| one.request.node == node).filter_map(|one| one.failure.as_ref());
     failures.try_fold(0, |count, failure| match (Cause::of(failure), failure.reason) {
-        (Cause::Waited | Cause::OtherClient, _) => Some(count),
+        (Cause::Waited | Cause::Disabled | Cause::OtherClient, _) => Some(count),
         // The node has untried paths.
         (_, FailureReason::Error | FailureReason::NoRoute) if !paths.is_empty() => Some(count),
         (Cause::Unreachable | Cause::ProxyStops | Cause::Restricted, _)

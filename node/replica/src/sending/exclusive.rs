@@ -98,7 +98,7 @@ fn covers(
         )));
     }
     let is_attempt = known.attempts.iter().any(|attempt| Some(attempt.request.tag) == own_tag);
-    let is_tracked = known.open_attempt().is_some_and(|open| open.request.node == node);
+    let is_tracked = known.open_attempt().is_some_and(|open| open.request.is_at(&node));
     Ok(known.success().is_some() || is_attempt || (is_tracked && !needs_node))
 }
 

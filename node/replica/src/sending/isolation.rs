@@ -1,17 +1,19 @@
 //! What a caller may learn about a payment hash, from the cluster and from the front nodes.
 //!
 //! An application refunds a payment that it cannot find. A payment is therefore hidden only if it has failed, or if
-//! another application provably sent it.
+//! another application provably sent it. Of any other payment that is not its own, it learns only the state.
 
 use super::nodes::NodeRecord;
 use super::records::tag_of;
 use super::{SendError, Sender};
-use mux_proto::lnrpc::Payment;
+use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lnrpc::payment::PaymentStatus;
+use mux_proto::lnrpc::{Hop, HtlcAttempt, Payment, Route};
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::machine::sending::{Outcome, OutgoingPayment, PaymentOrder};
 use mux_raft::machine::{ArchiveUnreadable, State};
-use mux_raft::types::{ApplicationId, NodePubkey, PaymentHash, Scope};
+use mux_raft::types::{ApplicationId, Msat, NodePubkey, PaymentHash, Preimage, Scope};
+use std::borrow::Cow;
 
 /// The cluster's payments of one hash, for one caller.
 pub struct HashView {
@@ -59,6 +61,55 @@ impl HashView {
         let owner = self.hidden.as_ref().filter(|_| self.is_taken())?.owner()?;
         let all = state.all_applications();
         (all.get(&owner)?.name == all.get(&self.scope.application()?)?.name).then_some(owner)
+    }
+}
+
+/// Returns whether a caller learns only a payment's state. After a restore, a payment that the original cluster has sent may be any
+/// application's.
+pub fn shows_only_state(payment: &OutgoingPayment, scope: Scope) -> bool {
+    let is_owned = payment.owner().is_some();
+    let may_be_own =
+        payment.success().map_or(is_owned, |paid| !paid.is_foreign && (is_owned || payment.root_key == 0));
+    scope != Scope::Cluster && !may_be_own
+}
+
+/// Returns a payment without what the caller may not learn.
+pub fn payment_for(payment: &OutgoingPayment, scope: Scope) -> Cow<'_, OutgoingPayment> {
+    if !shows_only_state(payment, scope) {
+        return Cow::Borrowed(payment);
+    }
+    let mut shown = payment.clone();
+    if !scope.includes(payment.owner()) {
+        shown.order = PaymentOrder { payment_request: String::new(), options: Vec::new() };
+        (shown.amount_msat, shown.fee_limit_msat, shown.attempts) = (Msat::ZERO, Msat::ZERO, Vec::new());
+    }
+    match shown.end.as_mut().map(|end| &mut end.outcome) {
+        Some(Outcome::Succeeded(paid)) => {
+            (paid.preimage, paid.fee_msat, paid.htlcs) = (Preimage([0; 32]), Msat::ZERO, Vec::new());
+        }
+        Some(Outcome::Failed(failure)) => failure.detail.clear(),
+        None => {}
+    }
+    Cow::Owned(shown)
+}
+
+/// Returns only the state of a front node's record. Clients need an HTLC in one that has succeeded.
+pub fn record_state(record: Payment) -> Payment {
+    let route = Route {
+        hops: vec![Hop { pub_key: NodePubkey([0; 33]).to_string(), ..Hop::default() }],
+        ..Route::default()
+    };
+    let htlc =
+        HtlcAttempt { status: HtlcStatus::Succeeded.into(), route: Some(route), ..HtlcAttempt::default() };
+    Payment {
+        htlcs: Vec::from_iter((record.status() == PaymentStatus::Succeeded).then_some(htlc)),
+        payment_hash: record.payment_hash,
+        payment_preimage: hex::encode([0; 32]),
+        creation_date: record.creation_date,
+        creation_time_ns: record.creation_time_ns,
+        status: record.status,
+        failure_reason: record.failure_reason,
+        ..Payment::default()
     }
 }
 

@@ -169,7 +169,7 @@ impl PayingNodes {
         let describe = |view: FrontNodeView, state: &State| {
             let here = state
                 .payments_in_flight()
-                .filter(|one| one.open_attempt().is_some_and(|open| open.request.node == view.node));
+                .filter(|one| one.open_attempt().is_some_and(|open| open.request.is_at(&view.node)));
             let in_flight_msat = here.map(|payment| payment.amount_msat.0).fold(0, u64::saturating_add);
             let spendable_msat =
                 view.channels.iter().map(|one| one.spendable_msat).fold(0, u64::saturating_add);
@@ -182,6 +182,7 @@ impl PayingNodes {
                 is_fenced: view.fence.refuses(),
                 is_cln: view.kind == Some(NodeKind::Cln),
                 in_flight_msat,
+                spendable_msat,
                 sendable_msat: spendable_msat.saturating_sub(in_flight_msat),
                 channels: view.channels,
                 alias: view.alias,
@@ -202,6 +203,7 @@ pub(super) struct NodeState {
     pub(super) is_fenced: bool,
     pub(super) is_cln: bool,
     pub(super) in_flight_msat: u64,
+    pub(super) spendable_msat: u64,
     pub(super) sendable_msat: u64,
     channels: Arc<[ListedChannel]>,
 }

@@ -23,6 +23,8 @@ pub struct Payer {
     pub is_routine: bool,
     /// Whether the node has been probed since it became usable.
     pub is_probed: bool,
+    /// What the node's active channels can send, whatever its cap and its payments in flight.
+    pub liquidity_msat: u64,
     /// The error behind the obstacle. Without an obstacle, why the probe was incomplete.
     pub error: String,
 }
@@ -43,9 +45,17 @@ pub struct Availability {
     pub halt: Option<&'static str>,
     /// Whether a budget exists for the caller.
     pub has_budget: bool,
+    /// The largest amount that one of these budgets allows in two payments.
+    pub demand_msat: u64,
 }
 
 impl Availability {
+    /// Returns the liquidity of the best node that can pay, if the budgets allow more in two payments.
+    pub fn low_liquidity_msat(&self) -> Option<u64> {
+        let usable = self.payers.iter().filter(|payer| payer.obstacle.is_none() && payer.is_probed);
+        usable.map(|payer| payer.liquidity_msat).max().filter(|msat| *msat < self.demand_msat)
+    }
+
     /// Returns about the largest payment that a node can send now.
     pub fn largest_payment_msat(&self) -> u64 {
         let usable = self.payers.iter().filter(|payer| payer.obstacle.is_none() && payer.is_probed);
@@ -82,7 +92,9 @@ impl Sender {
             payers.extend(states.into_iter().map(|state| self.payer(nodes, state, &limits)));
         }
         let halt = halts.into_iter().find_map(|(applies, why)| applies.then_some(why));
-        Availability { payers, halt, has_budget: !limits.is_empty() }
+        let demands =
+            limits.iter().map(|one| one.payment_max_msat.0.saturating_mul(2).min(one.day_max_msat.0));
+        Availability { payers, halt, has_budget: !limits.is_empty(), demand_msat: demands.max().unwrap_or(0) }
     }
 
     fn payer(&self, nodes: &PayingNodes, state: NodeState, limits: &[BudgetLimits]) -> Payer {
@@ -118,7 +130,7 @@ impl Sender {
             alias: state.alias,
         };
         let is_routine = obstacle.is_some_and(|obstacle| probes.is_routine(obstacle));
-        Payer { node, obstacle, is_routine, is_probed, error }
+        Payer { node, obstacle, is_routine, is_probed, liquidity_msat: state.spendable_msat, error }
     }
 }
 

@@ -71,8 +71,9 @@ impl Sender {
 
     fn load(&self, payment: &OutgoingPayment, node: &NodePubkey) -> Load {
         // A payment that has left the queue returns at its end, because later payments may have taken its slots.
-        let has_returned =
-            payment.attempts.windows(2).any(|pair| pair[1].request.expires_at_ms >= pair[0].request.fence_ms);
+        let has_returned = payment.attempts.windows(2).any(|pair| {
+            !pair[0].request.waits() && pair[1].request.expires_at_ms >= pair[0].request.fence_ms
+        });
         let (mut load, mut unknown) = (Load::default(), Vec::new());
         let (watches, demands) = (self.watches.lock(), self.demands.lock());
         self.read(|state| {

@@ -21,7 +21,8 @@ use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::internal::InvoiceClaim;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::sending::{
-    AttemptTag, Failure, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
+    AttemptRequest, AttemptTag, Failure, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder,
+    SendingCommand,
 };
 use mux_raft::types::{ApplicationId, Msat, NodePubkey, PaymentHash, Scope};
 use muxd_common::task;
@@ -157,6 +158,7 @@ impl Sender {
             (None, Some(Choice::Track(_))) => Err(failure(FailureReason::Refused, TAKEN)),
             (None, Some(Choice::Send(node))) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
             (None, None) if has_usable => Err(failure(FailureReason::NoRoute, STARTS_AT_PAYER)),
+            (None, None) if let Some(node) = self.node_to_wait_for() => Ok(AttemptRequest::waiting(node, id)),
             (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
         };
         let attempt = attempt.map_err(|failed| self.explain_own(|| is_own, failed));

@@ -9,16 +9,14 @@
 //!   including those that were delivered after the last checkpoint.
 //! * The change that follows a dead letter of the same invoice is sent only after that dead letter is checkpointed.
 //!   Otherwise the next leader would retry the dead letter, and it would arrive out of order.
+//! * While the list of dead letters is full, failing events are retried without end.
 
 use super::message::Change;
-use mux_raft::machine::{DEAD_LETTERS_PER_ENTRY_MAX, DeliveryCursor, OPEN_EVENTS_MAX};
+use mux_raft::machine::{DEAD_LETTERS_KEPT, DEAD_LETTERS_PER_ENTRY_MAX, DeliveryCursor, OPEN_EVENTS_MAX};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::PaymentHash;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-
-/// Reading pauses while this many dead letters are waiting for a checkpoint.
-const DEAD_MAX: usize = 100;
 
 /// Number of skipped events (those that are not invoice state changes) after which a checkpoint is written. It can be
 /// high, because the next leader only reads these events again and delivers nothing.
@@ -166,6 +164,8 @@ pub struct Schedule<C> {
     newest_done: u64,
     /// Dead letters that are not checkpointed yet. Each still blocks the later changes of its invoice.
     dead: BTreeMap<u64, DeadLetteredEvent>,
+    /// The number of dead letters that are checkpointed.
+    listed: usize,
     /// The sequence number up to which the Raft log records all events as done.
     noted: u64,
     /// Whether an event was delivered or dead-lettered since the last checkpoint.
@@ -195,6 +195,7 @@ impl<C: ScheduledChange> Schedule<C> {
             taken: 0,
             newest_done: 0,
             dead: BTreeMap::new(),
+            listed: 0,
             noted: told.without_gap(),
             is_worth_noting: false,
         }
@@ -207,14 +208,22 @@ impl<C: ScheduledChange> Schedule<C> {
             self.make_room();
             return None;
         }
-        let next = self.unread.first().map_or(self.read, |open| open.saturating_sub(1));
-        (self.dead.len() < DEAD_MAX).then_some(next)
+        Some(self.unread.first().map_or(self.read, |open| open.saturating_sub(1)))
+    }
+
+    /// Records how many dead letters the Raft log lists.
+    pub fn set_listed(&mut self, count: usize) {
+        self.listed = count;
+    }
+
+    fn has_place_for_dead_letter(&self) -> bool {
+        self.listed.saturating_add(self.dead.len()) < DEAD_LETTERS_KEPT
     }
 
     /// Schedules a final attempt for the oldest failed event. Otherwise, a receiver that rejects a full window of
     /// events but accepts others would get no new events until the retry period ends.
     fn make_room(&mut self) {
-        if !self.fresh.is_empty() {
+        if !self.fresh.is_empty() || !self.has_place_for_dead_letter() {
             return;
         }
         let Some((sequence, oldest)) = self.waiting.first_key_value() else { return };
@@ -353,7 +362,7 @@ impl<C: ScheduledChange> Schedule<C> {
         let first = waiting.tried.map_or(now, |tried| tried.first);
         let is_last_try = waiting.is_last_try && !failure.is_absent;
         let is_over = is_last_try || now.saturating_sub(first) >= self.rules.give_up_after;
-        if !is_over || !self.fits_in_checkpoint(sequence) {
+        if !is_over || !self.has_place_for_dead_letter() || !self.fits_in_checkpoint(sequence) {
             let due = now.saturating_add(pause.max(requested_pause));
             let Some(waiting) = self.waiting.get_mut(&sequence) else { return false };
             waiting.stage = DeliveryStage::Again(due);
@@ -450,6 +459,7 @@ impl<C: ScheduledChange> Schedule<C> {
         self.noted = self.noted.max(progress.told.without_gap());
         for letter in &progress.dead {
             if self.dead.remove(&letter.sequence).is_some() {
+                self.listed = self.listed.saturating_add(1);
                 self.advance(&letter.hash);
             }
         }

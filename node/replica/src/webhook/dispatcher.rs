@@ -153,9 +153,11 @@ impl Dispatcher {
             for webhook in state.webhooks() {
                 for topic in [Topic::Invoices, Topic::Payments] {
                     let feed = Feed { webhook: webhook.id, topic };
-                    let Some((told, _)) = feed.checkpointed(state) else { continue };
+                    let Some((told, dead)) = feed.checkpointed(state) else { continue };
                     let new = || self.route(webhook, state.webhook_owner(webhook.id), told);
-                    self.update(routes.entry(feed).or_insert_with(new), webhook);
+                    let route = routes.entry(feed).or_insert_with(new);
+                    route.deliveries.set_listed(dead.len());
+                    self.update(route, webhook);
                 }
             }
         });

@@ -153,6 +153,8 @@ impl Message {
     pub fn of_payment(sequence: u64, payment: &OutgoingPayment) -> Self {
         let (state, fee_msat, failure) = match end_at(sequence, payment).map(|end| &end.outcome) {
             None => ("IN_FLIGHT", None, None),
+            // Another client of the front node has paid that fee.
+            Some(Outcome::Succeeded(success)) if success.is_foreign => ("SUCCEEDED", Some(0), None),
             Some(Outcome::Succeeded(success)) => ("SUCCEEDED", Some(success.fee_msat.0), None),
             Some(Outcome::Failed(failure)) => ("FAILED", None, Some(failure.detail.as_str())),
         };

@@ -6,31 +6,37 @@
 
 use super::readiness::{CallClass, Readiness};
 use axum::Router;
-use axum::extract::{RawQuery, State};
+use axum::extract::{ConnectInfo, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use metrics_exporter_prometheus::PrometheusHandle;
 use muxd_api::handlers::alarms::AlarmGauge;
-use muxd_common::http::metrics_page;
+use muxd_common::http::{ClientAddress, metrics_page};
+use muxd_replica::config::Metrics;
 use std::sync::Arc;
+
+/// The variable with which the chart leaves the access to the metrics to its `NetworkPolicy`.
+const BEHIND_POLICY: &str = "MUXD_METRICS_BEHIND_POLICY";
 
 #[derive(Clone)]
 struct ProbeState {
     readiness: Arc<Readiness>,
     metrics: PrometheusHandle,
     alarms: Arc<AlarmGauge>,
+    config: Arc<Metrics>,
 }
 
 /// Returns the router for the metrics and probe endpoints.
 pub fn router(readiness: Arc<Readiness>, metrics: PrometheusHandle) -> Router {
-    router_with(readiness, metrics, Arc::default())
+    router_with(readiness, metrics, Arc::default(), Metrics::default())
 }
 
 pub(super) fn router_with(
     readiness: Arc<Readiness>,
     metrics: PrometheusHandle,
     alarms: Arc<AlarmGauge>,
+    config: Metrics,
 ) -> Router {
     // HAProxy checks with OPTIONS by default.
     Router::new()
@@ -38,11 +44,19 @@ pub(super) fn router_with(
         .route("/livez", get(livez).options(livez))
         .route("/readyz", get(readyz).options(readyz))
         .route("/readyz/without-quorum", get(readyz_without_quorum).options(readyz_without_quorum))
-        .with_state(ProbeState { readiness, metrics, alarms })
+        .with_state(ProbeState { readiness, metrics, alarms, config: Arc::new(config) })
 }
 
-async fn own_metrics(State(shared): State<ProbeState>) -> Response {
-    metrics_page(&shared.metrics, &shared.alarms.scrape())
+async fn own_metrics(
+    State(shared): State<ProbeState>,
+    ConnectInfo(client): ConnectInfo<ClientAddress>,
+) -> Response {
+    let is_open = shared.config.allow.is_empty() && std::env::var_os(BEHIND_POLICY).is_some();
+    if is_open || client.0.is_some_and(|address| shared.config.admits(address.ip())) {
+        return metrics_page(&shared.metrics, &shared.alarms.scrape());
+    }
+    let why = "this address may not read the metrics: add it to metrics.allow in muxd.toml, and restart the replica\n";
+    (StatusCode::FORBIDDEN, why).into_response()
 }
 
 async fn livez(State(shared): State<ProbeState>) -> Response {

@@ -14,7 +14,7 @@ use super::settings;
 use futures::future::maybe_done;
 use mux_raft::clock::{Clock, OffsetClock, SystemClock};
 use mux_raft::consensus::Consensus;
-use mux_raft::replica::{Replica, ReplicaDependencies, StartError, TlsPaths};
+use mux_raft::replica::{BootstrapPolicy, Replica, ReplicaDependencies, StartError, TlsPaths};
 use muxd_api::handlers::DrainReport;
 use muxd_api::handlers::alarms::AlarmGauge;
 use muxd_api::rest::Origins;
@@ -26,7 +26,7 @@ use muxd_replica::NodeWiring;
 use muxd_replica::certificates::{CertificateInstaller, CertificateStore, Listeners, TlsFiles};
 use muxd_replica::config::{Config, DataDirOwner, Security};
 use muxd_replica::definition::{self, DefinitionGauges};
-use muxd_replica::founding_order::ENDED;
+use muxd_replica::founding_order::{ENDED, has_ended};
 use muxd_replica::joined::{JoinedMacaroons, JoinedNet};
 use muxd_replica::kubernetes::{self, BootstrapRecord};
 use muxd_replica::shutdown::{self, step};
@@ -128,7 +128,8 @@ async fn start(
     let lnurl_listener = LnurlServer::bind_if_configured(&config).await?;
 
     let (readiness, gauge) = (Arc::new(Readiness::default()), Arc::new(AlarmGauge::default()));
-    let pages = router_with(Arc::clone(&readiness), metrics.clone(), Arc::clone(&gauge));
+    let pages =
+        router_with(Arc::clone(&readiness), metrics.clone(), Arc::clone(&gauge), config.metrics.clone());
     let http = HttpServer::start(http_listener, pages).map_err(|error| RunError::Fatal(error.to_string()))?;
     let clock: Arc<dyn Clock> =
         Arc::new(OffsetClock::new(Arc::new(SystemClock::new()), disguise.wall_offset_ms));
@@ -140,12 +141,7 @@ async fn start(
     };
     let mut of_replica = settings::replica(&config, &keys);
     let record = BootstrapRecord::of(&of_replica.cluster_id, &config.cluster.name);
-    if record.as_ref().is_some_and(BootstrapRecord::exists) {
-        tracing::info!(
-            "Kubernetes records that this cluster was bootstrapped, so the bootstrap marker counts as expired"
-        );
-        of_replica.founding = ENDED;
-    }
+    prepare_bootstrap(&config, record.as_ref(), &mut of_replica.founding).await;
     let replica =
         Replica::start_awaiting_proxies(of_replica, wiring, level_hold).await.map_err(start_error)?;
     replica.fit_to_volume();
@@ -184,6 +180,20 @@ async fn start(
         "replica started"
     );
     Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics, alarms, _tasks })
+}
+
+/// Applies what Kubernetes knows to the bootstrap of a new cluster.
+async fn prepare_bootstrap(config: &Config, record: Option<&BootstrapRecord>, policy: &mut BootstrapPolicy) {
+    if record.is_some_and(BootstrapRecord::exists) {
+        tracing::info!(
+            "Kubernetes records that this cluster was bootstrapped, so the bootstrap marker counts as expired"
+        );
+        *policy = ENDED;
+    }
+    // A replica that has run must start whatever has happened to the zones.
+    if !has_ended(policy) && !config.raft.data_dir.join("log").exists() {
+        kubernetes::await_zones(config.cluster.initial_members.len()).await;
+    }
 }
 
 /// Returns a transport that presents the Raft certificate, which a proxy may require. LND never asks for one.

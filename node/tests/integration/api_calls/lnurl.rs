@@ -68,12 +68,7 @@ async fn an_invoice_reports_the_lightning_address_that_was_paid() {
         ("shop", "shop@pay.example", "shop@pay.example", "shop@pay.example", "shop@pay.example"),
     ]) {
         let text = ask(&server, name, comment).await;
-        let is_stored = listed(&server).await.len() == at;
-        assert_eq!(
-            is_stored,
-            name.contains('+') || !comment.is_empty(),
-            "{name} {comment}: before it is paid"
-        );
+        assert_eq!(listed(&server).await.len(), at - 1, "{name} {comment}: before it is paid");
         server.deliver(1, at as u64, &text, 5_000, 5_000);
         if at % 2 == 0 {
             // Recording the HTLC's final resolution moves the invoice to the archive.
@@ -259,16 +254,13 @@ async fn an_address_that_cannot_be_served_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn lnurl_payers_can_use_only_half_of_an_applications_open_invoice_limit() {
+async fn payers_use_none_of_an_applications_limit_of_open_invoices() {
     let server = start().await;
     let mut own = AddressServiceClient::new(granted(&server, 1, Privilege::Administration).await);
     own.add_address(new_address("tips", "")).await.unwrap();
     let settings = ApplicationSettings { open_invoices_max: Some(4), ..Default::default() };
     let limit = ApplicationCommand::Configure { id: ApplicationId::new(1).unwrap(), settings };
     assert_eq!(server.run(Command::Application(Box::new(limit))), Reply::Done);
-    let flood = (0..5).map(|_| server.lnurl("/.well-known/lnurlp/tips+a/invoice?amount=5000"));
-    let answers = futures::future::join_all(flood).await;
-    assert_eq!(answers.iter().filter(|answer| answer["status"] == "ERROR").count(), 3);
-    assert_eq!(listed(&server).await.len(), 2);
-    assert!(ask(&server, "tips", "").await.starts_with("ln"), "a stateless invoice has no limit");
+    futures::future::join_all((0..5).map(|_| ask(&server, "tips+a", "hi"))).await;
+    assert_eq!(listed(&server).await, []);
 }

@@ -122,6 +122,24 @@ async fn a_redelivered_dead_letter_is_removed_only_if_the_cluster_has_a_quorum()
     assert_eq!((listed[0].dead_letters.len(), listed[0].dead_letters_total), (0, 1));
 }
 
+#[tokio::test]
+async fn dead_letters_are_discarded_singly_or_together() {
+    let server = Server::start().await;
+    let (mut api, (url, _got)) = (webhooks(&server).await, receiver().await);
+    api.add_webhook(AddWebhookRequest { url, ..Default::default() }).await.unwrap();
+    for sequence in 1..=3 {
+        let hash = PaymentHash(server.add(1_000).await.hash.as_ref().try_into().unwrap());
+        let dead = vec![DeadLetter { sequence, hash, attempts: 9, error: "503".into(), time_ms: NOW_MS }];
+        server.run(Command::NoteDeliveries { id: 1, told: DeliveryCursor::all_until(sequence), dead });
+    }
+    for (sequence, is_found, left) in [(Some(2), true, 2), (Some(2), false, 2), (None, true, 0)] {
+        let request = mux_proto::mux::v1::DiscardDeadLettersRequest { id: 1, sequence, payment: false };
+        assert_eq!(api.discard_dead_letters(request).await.is_ok(), is_found);
+        let listed = api.list_webhooks(ListWebhooksRequest {}).await.unwrap().into_inner().webhooks;
+        assert_eq!(listed[0].dead_letters.len(), left);
+    }
+}
+
 /// These requests are rejected without opening a connection.
 #[tokio::test]
 async fn invalid_or_forbidden_urls_long_descriptions_and_unknown_ids_are_refused() {

@@ -21,7 +21,7 @@ impl SingleReplica {
 #[test]
 fn an_application_is_added_rotated_removed_and_added_again() {
     let (replica, _) = SingleReplica::with_budget_admin();
-    let added = replica.local_json("app add shop --host mux.example --root-key-id 7");
+    let added = replica.local_json("app add shop --host mux.example --root-key-id 7 --print-macaroon");
     let (id, saved) = (added["id"].as_str().unwrap(), fs::read(replica.path("shop.macaroon")).unwrap());
     let uri = added["lndconnect"].as_str().unwrap();
     assert!(uri.starts_with("lndconnect://mux.example:10009?cert=MII"), "{uri}");
@@ -52,7 +52,11 @@ fn an_application_is_added_rotated_removed_and_added_again() {
 
     replica.local("app rotate shop --keep-old --root-key-id 8").is(0, "muxcli macaroon revoke 7");
     replica.remote("shop.macaroon", "app list").is(0, id);
-    replica.local("app rotate shop --root-key-id 9").is(0, "lndconnect://");
+    let piped = replica.local("app rotate shop --root-key-id 9");
+    piped.is(0, "shop-9.macaroon");
+    assert!(!piped.text.contains("lndconnect"), "{piped:?}");
+    assert_eq!(replica.local_json("app rotate shop --keep-old")["macaroon"], Value::Null);
+    assert_eq!(replica.mode("replica-1/data"), 0o700);
     replica.remote("shop-8.macaroon", "app list").is(1, "revoked");
     replica.remote("shop-9.macaroon", "app list").is(0, id);
     replica.local("app remove shop --yes").is(0, &format!("--id {id}"));

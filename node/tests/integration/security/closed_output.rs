@@ -75,8 +75,7 @@ fn with_a_closed_pipe_dropped_log_lines_are_counted_and_printing_a_secret_fails(
     let muxcli = format!("muxcli --config {CONFIG}");
     until("applications are supported", || replica.local("app add first").code == Some(0));
     for (line, code, remedy) in [
-        ("muxd init --kubernetes".to_owned(), 64, "no cluster was created"),
-        ("muxd init --kubernetes --dir kept".to_owned(), 64, "muxd kubernetes-secret --dir kept"),
+        ("muxd init --kubernetes".to_owned(), 64, "muxd kubernetes-secret --dir mux-cluster"),
         (format!("{muxcli} bakemacaroon readonly"), 1, "bake another one"),
         (format!("{muxcli} app add shop --no-file"), 1, "repeat the command with"),
         (format!("{muxcli} webhook add https://127.0.0.1:1/paid"), 1, "muxcli webhook secret"),

@@ -22,10 +22,12 @@ pub use root_keys::{KEYS_PER_APPLICATION_MAX, NewRootKey, PERMISSION_BYTES_MAX, 
 pub use webhooks::{NewWebhook, PaymentDeliveries, WEBHOOKS_PER_APPLICATION_MAX};
 
 use super::application_data::ApplicationData;
+use super::missed_events::MissedEvents;
 use super::offers::OfferBook;
 use super::raised_indexes::RaisedIndexes;
 use super::reply::{Rejection, Reply};
 use super::sending::Sending;
+use super::spent_tokens::SpentTokens;
 use super::state::StateSinceLevel1;
 use crate::types::ApplicationId;
 use addresses::AddressBook;
@@ -43,6 +45,12 @@ pub(super) struct Applications {
     addresses: AddressBook,
     webhook_owners: BTreeMap<u64, ApplicationId>,
     payment_deliveries: BTreeMap<u64, PaymentDeliveries>,
+    /// By webhook, and by whether the events are those of outgoing payments. Snapshots store this and the following field
+    /// in their extension.
+    #[serde(skip)]
+    pub(super) missed_events: BTreeMap<(u64, bool), MissedEvents>,
+    #[serde(skip)]
+    pub(super) spent_tokens: SpentTokens,
 }
 
 impl Applications {
@@ -55,6 +63,10 @@ impl Applications {
         self.all.values().any(|one| one.id != id && !one.is_removed)
     }
 
+    pub(super) fn is_removed(&self, id: ApplicationId) -> bool {
+        self.all.get(&id).is_some_and(|one| one.is_removed)
+    }
+
     /// Returns an application that has not been removed.
     pub(super) fn active(&self, id: ApplicationId) -> Result<&Application, Rejection> {
         self.all.get(&id).filter(|one| !one.is_removed).ok_or(Rejection::UnknownApplication(id))
@@ -63,6 +75,7 @@ impl Applications {
 
 /// Applies an [`ApplicationCommand`].
 pub(super) struct ApplicationHandler<'a> {
+    pub(super) level: u16,
     pub(super) payment_sequence: u64,
     pub(super) core: &'a mut StateSinceLevel1,
     pub(super) applications: &'a mut Applications,
@@ -95,6 +108,10 @@ impl ApplicationHandler<'_> {
             ApplicationCommand::RaiseIndexes { add_index, settle_index, payment_index } => {
                 let indexes = [*add_index, *settle_index, *payment_index];
                 self.raised.raise(self.core, self.payment_sequence, indexes)
+            }
+            ApplicationCommand::DiscardDeadLetters { id } => self.discard_dead_letters(*id),
+            ApplicationCommand::SpendToken(token) => {
+                self.applications.spent_tokens.spend(token, self.core.time_ms)
             }
             ApplicationCommand::PutOffer(_) | ApplicationCommand::SetOfferDisabled { .. } => {
                 Err(Rejection::Invalid("this is a command for offers".into()))

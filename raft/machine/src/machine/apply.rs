@@ -10,7 +10,8 @@
 //! 6. Book the payments that have ended in the ledger.
 //! 7. Add the entry to the rolling hash.
 
-use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
+use super::applications::ApplicationCommand;
+use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, NewRecord};
 use super::archive_reads::{LoadedRecords, recall};
 use super::command::{COMMAND_FORMAT, Command, Envelope, FINALS_PER_ENTRY_MAX, HTLCS_PER_ENTRY_MAX};
 use super::extension::CommandExtension;
@@ -76,6 +77,8 @@ pub(super) struct ApplyEffects {
     pub(super) archived: Vec<NewRecord>,
     /// The invoices that this entry added, which move to the archive while they are unpaid.
     pub(super) added: Vec<PaymentHash>,
+    /// The records that retention has just removed, and from which a webhook could still have needed events.
+    pub(super) pruned: Vec<ArchiveRecord>,
 }
 
 /// The HTLC sets whose settlement preconditions must be checked again after a command.
@@ -119,6 +122,7 @@ impl State {
             // Retention must not remove a payment before the ledger has it.
             if backlog.as_ref().is_none_or(|batch| batch.is_last) && !self.is_retention_suspended() {
                 self.archiving(&mut step).forget_archived(envelope, archive)?;
+                std::mem::take(&mut step.pruned).iter().for_each(|record| self.note_missed_events(record));
             }
             backlog.into_iter().for_each(|batch| self.book_backlog(&mut step, batch));
             self.archiving(&mut step).wake_named(envelope);
@@ -212,6 +216,7 @@ impl State {
         };
         self.receiving(step).settle_doubts();
         self.release_deleted_tombstones();
+        self.extended.provisional.forget_expired(self.core.time_ms);
         self.receiving(step).forget();
         self.forget_requests();
         self.note_activity(&envelope.command, &step.emitted);
@@ -240,6 +245,9 @@ impl State {
                 if *premise != self.premise_of(command) =>
             {
                 invalid(super::definition::CHANGED_MEANWHILE)
+            }
+            (Command::AddInvoice(new), Some(CommandExtension { is_provisional: true, .. })) => {
+                self.extended.provisional.insert(new)
             }
             (Command::Sending(command), Some(extension)) => {
                 let earlier = self.payment_sequence();
@@ -345,7 +353,8 @@ impl State {
                 self.application_data.webhooks.remove_webhook(*id)
             }
             Command::NoteDeliveries { id, told, dead } => {
-                self.application_data.webhooks.note_deliveries(self.core.last_event, *id, told, dead)
+                let now = (self.feature_level(), self.core.last_event);
+                self.application_data.webhooks.note_deliveries(now, *id, told, dead)
             }
             Command::RemoveDeadLetter { id, sequence } => {
                 self.application_data.webhooks.remove_dead_letter(*id, *sequence)
@@ -362,6 +371,9 @@ impl State {
             Command::Recovery(command) => self.execute_recovery(step, command),
             Command::Application(application) => match command.to_offer_command() {
                 Some(offer) => self.execute_offer(&offer),
+                None if let ApplicationCommand::Remove { id } = **application => {
+                    self.remove_application(step, id)
+                }
                 None => self.application_handler().execute(application),
             },
             Command::DiskSpace(command) => self.execute_disk_space(command),

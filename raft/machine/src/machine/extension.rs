@@ -25,11 +25,14 @@ use super::disk_space::DiskSpace;
 use super::history::{TermEntry, TermId, TermIds};
 use super::ledger::Ledger;
 use super::level;
+use super::missed_events::MissedEvents;
 use super::offers::OfferPayment;
+use super::provisional::ProvisionalInvoices;
 use super::pruning::PruningProgress;
 use super::recovery::{IssuerHistory, Lineage};
 use super::refusals::{Refusals, RefusedHtlc};
 use super::shares::Shares;
+use super::spent_tokens::SpentTokens;
 use crate::types::{ApplicationId, CircuitKey, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,6 +57,8 @@ tagged_struct! {
         90 => pub carries_holds: Option<bool>,
         /// A hash of what the proposer has read: see [`super::State::unless_changed`].
         94 => pub premise: Option<[u8; 32]>,
+        /// For a new invoice: whether it leaves no record until its first HTLC.
+        96 => pub is_provisional: bool,
     }
 }
 
@@ -93,6 +98,9 @@ tagged_struct! {
         72 => pub(super) displaced: VecDeque<Invoice>,
         90 => pub(super) hold_nodes: BTreeMap<NodePubkey, bool>,
         92 => pub(super) canceled_payments: BTreeSet<u64>,
+        94 => pub(super) provisional: ProvisionalInvoices,
+        96 => pub(super) missed_events: BTreeMap<(u64, bool), MissedEvents>,
+        98 => pub(super) spent_tokens: SpentTokens,
     }
 }
 
@@ -144,12 +152,14 @@ impl ExtendedCommand {
             caller,
             carries_holds,
             premise,
+            is_provisional,
         } = &self.extension;
         let levels = [
             term_id.map(|_| level::HEADS),
             caller.map(|_| level::SQUATTERS),
             carries_holds.map(|_| level::HOLD_NODES),
             premise.map(|_| level::PREMISES),
+            is_provisional.then_some(level::PROVISIONAL_INVOICES),
             Some(level::EXTENSIONS),
         ];
         levels.into_iter().flatten().fold(self.base.level(), u16::max)

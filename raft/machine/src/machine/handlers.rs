@@ -41,6 +41,7 @@ impl State {
 
     pub(super) fn application_handler(&mut self) -> ApplicationHandler<'_> {
         ApplicationHandler {
+            level: self.feature_level(),
             payment_sequence: self.payment_sequence(),
             core: &mut self.core,
             applications: &mut self.applications,
@@ -184,7 +185,8 @@ mod shorthands {
             told: &DeliveryCursor,
             dead: &[DeadLetter],
         ) -> Reply {
-            self.application_data.webhooks.note_deliveries(self.core.last_event, id, told, dead)
+            let now = (self.feature_level(), self.core.last_event);
+            self.application_data.webhooks.note_deliveries(now, id, told, dead)
         }
 
         pub(crate) fn remove_dead_letter(&mut self, id: u64, sequence: u64) -> Reply {

@@ -20,7 +20,7 @@
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
 //! | 13 | 0.9.0 | a reserve of disk space; refused HTLCs; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts; tagged extensions; the cluster's definition; the rotation of the credential key; an outgoing payment counts with its settled HTLCs; the ledger's own rows |
 //! | 14 | 0.10.0 | a late receipt removes the settle intent of the invoice that it replaces; term ids and heads; an unexplained HTLC affects only its own invoice after a restore; the journals record `--void-open`; the issuers of the replicas' certificates; `margin_blocks` rises to 18; no limit prevents an attempt that only tracks; a failed payment keeps its destination; front nodes that have left the configuration; internal payments; a stateless invoice displaces a hold invoice with its hash |
-//! | 15 | 0.11.0 | the caller can cancel an outgoing payment; hold invoices use the nodes that keep a channel's id through a close, instead of verified channels; backups are sealed; a new credential key outdates the recovery file; a command can have a premise |
+//! | 15 | 0.11.0 | the caller can cancel an outgoing payment; hold invoices use the nodes that keep a channel's id through a close, instead of verified channels; backups are sealed; a new credential key outdates the recovery file; a command can have a premise; an application with accepted work cannot be removed, and a removed one is not paid; no dead letter is dropped, and events that retention takes from a webhook are recorded; provisional invoices; a payment can wait for a disabled node; spent console tokens |
 
 use super::State;
 use super::applications::ApplicationCommand;
@@ -178,6 +178,21 @@ pub(crate) const KEY_REMINDER: u16 = 15;
 /// The feature level from which a command can depend on what its proposer has read: see `premise`.
 pub(crate) const PREMISES: u16 = 15;
 
+/// The feature level from which removing an application loses none of its work: see `removal`.
+pub(crate) const SAFE_REMOVAL: u16 = 15;
+
+/// The feature level from which a webhook loses no event unnoticed: see `missed_events`.
+pub const KEPT_DEAD_LETTERS: u16 = 15;
+
+/// The feature level from which a stranger's invoice leaves no record until it is paid: see `provisional`.
+pub const PROVISIONAL_INVOICES: u16 = 15;
+
+/// The feature level from which a payment can wait for a disabled node: see [`super::sending::AttemptRequest::waiting`].
+pub const WAITING_PAYMENTS: u16 = 15;
+
+/// The feature level from which the state holds the console's used tickets and ended sessions: see [`super::spent_tokens`].
+pub const SPENT_TOKENS: u16 = 15;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -266,7 +281,11 @@ impl Command {
             Self::Sending(command) => command.level(),
             Self::OfferHtlcsWithRecords { .. } => PARTS,
             Self::Recovery(command) => command.level(),
-            Self::Application(_) => APPLICATIONS,
+            Self::Application(command) => match **command {
+                ApplicationCommand::DiscardDeadLetters { .. } => KEPT_DEAD_LETTERS,
+                ApplicationCommand::SpendToken(_) => SPENT_TOKENS,
+                _ => APPLICATIONS,
+            },
             Self::DiskSpace(_) => DISK_SPACE,
             Self::Clock(_) => CLOCK,
             Self::Extended(command) => command.level(),

@@ -197,6 +197,14 @@ impl ArchiveHandler<'_> {
     /// Updates the state for a pruned record, which is not an unpaid invoice.
     fn forget_record(&mut self, record: ArchiveRecord, extension: &RecordExtension) {
         self.ownership.note_pruned(&record);
+        if self.extended.feature_level() >= level::KEPT_DEAD_LETTERS
+            && !matches!(
+                record,
+                ArchiveRecord::Invoice(_) | ArchiveRecord::Parts { .. } | ArchiveRecord::Ledger(_)
+            )
+        {
+            self.step.pruned.push(record.clone());
+        }
         match record {
             ArchiveRecord::Invoice(archived) => {
                 let invoice = archived.invoice;

@@ -246,7 +246,7 @@ impl State {
     #[must_use]
     pub fn open_attempts_at(&self, node: &NodePubkey) -> usize {
         let attempts = self.payments_in_flight().filter_map(OutgoingPayment::open_attempt);
-        attempts.filter(|attempt| attempt.request.node == *node).count()
+        attempts.filter(|attempt| attempt.request.is_at(node)).count()
     }
 
     /// Returns whether the cluster was restored and its outgoing payments are not reconciled yet.

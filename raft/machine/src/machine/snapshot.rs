@@ -138,6 +138,9 @@ impl State {
             canceled_payments: self.sending.canceled.clone(),
             displaced: self.extended.displaced.clone(),
             hold_nodes: self.holds.nodes.clone(),
+            provisional: self.extended.provisional.clone(),
+            missed_events: self.applications.missed_events.clone(),
+            spent_tokens: self.applications.spent_tokens.clone(),
         }
     }
 
@@ -161,7 +164,12 @@ impl State {
             canceled_payments,
             displaced,
             hold_nodes,
+            provisional,
+            missed_events,
+            spent_tokens,
         } = extension;
+        self.extended.provisional = provisional;
+        (self.applications.missed_events, self.applications.spent_tokens) = (missed_events, spent_tokens);
         self.holds.nodes = hold_nodes;
         (self.extended.internal, self.sending.internal, self.extended.displaced) =
             (internal, internal_in_flight, displaced);

@@ -28,6 +28,7 @@ use super::model::{
 use super::offers::OfferBook;
 use super::ownership::Ownership;
 use super::parts::Part;
+use super::provisional::ProvisionalInvoices;
 use super::pruning::PruningProgress;
 use super::raised_indexes::RaisedIndexes;
 use super::receiving::channel_share::ChannelSlots;
@@ -178,6 +179,8 @@ pub(super) struct StateSinceLevel2 {
     /// The latest hold invoices that lost their hash to another owner, newest first.
     #[serde(skip)]
     pub(super) displaced: VecDeque<Invoice>,
+    #[serde(skip)]
+    pub(super) provisional: ProvisionalInvoices,
 }
 
 impl StateSinceLevel2 {

@@ -2,6 +2,7 @@
 //! so that the next leader can continue. Requires feature level 6.
 
 use super::delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
+use super::level;
 use super::reply::{Rejection, Reply, invalid};
 #[cfg(test)]
 use super::state::State;
@@ -15,7 +16,7 @@ pub const WEBHOOKS_MAX: usize = 32;
 pub const WEBHOOK_URL_BYTES_MAX: usize = 2_000;
 /// The maximum length in bytes of a webhook description and of a dead letter's error text.
 pub const WEBHOOK_TEXT_BYTES_MAX: usize = 200;
-/// The maximum number of dead letters kept per webhook.
+/// The number of dead letters per webhook at which the leader creates no more. Below feature level 15, older ones are dropped.
 pub const DEAD_LETTERS_KEPT: usize = 100;
 /// The maximum number of dead letters in one entry.
 pub const DEAD_LETTERS_PER_ENTRY_MAX: usize = 16;
@@ -59,13 +60,14 @@ pub struct DeadLetter {
 
 /// A leader's report of its delivery progress, within the limits of an entry.
 pub(super) struct DeliveryNote<'a> {
+    level: u16,
     told: DeliveryCursor,
     dead: &'a [DeadLetter],
 }
 
 impl<'a> DeliveryNote<'a> {
     pub(super) fn new(
-        last_event: u64,
+        (level, last_event): (u16, u64),
         told: &DeliveryCursor,
         dead: &'a [DeadLetter],
     ) -> Result<Self, Rejection> {
@@ -82,7 +84,11 @@ impl<'a> DeliveryNote<'a> {
                 "an entry names at most {OPEN_EVENTS_MAX} events that are not delivered"
             )));
         }
-        Ok(Self { told: DeliveryCursor { until: told.until.min(last_event), open: told.open.clone() }, dead })
+        Ok(Self {
+            level,
+            told: DeliveryCursor { until: told.until.min(last_event), open: told.open.clone() },
+            dead,
+        })
     }
 
     pub(super) fn merge_into(
@@ -96,7 +102,7 @@ impl<'a> DeliveryNote<'a> {
             dead.push_back(letter.clone());
             *total = total.saturating_add(1);
         }
-        while dead.len() > DEAD_LETTERS_KEPT {
+        while self.level < level::KEPT_DEAD_LETTERS && dead.len() > DEAD_LETTERS_KEPT {
             dead.pop_front();
         }
         told.add(&self.told);
@@ -161,12 +167,12 @@ impl WebhookRegistry {
     /// Merges delivery progress into the webhook's cursor. A late update from a former leader cannot undo progress.
     pub(super) fn note_deliveries(
         &mut self,
-        last_event: u64,
+        level_and_last_event: (u16, u64),
         id: u64,
         told: &DeliveryCursor,
         dead: &[DeadLetter],
     ) -> Reply {
-        let note = match DeliveryNote::new(last_event, told, dead) {
+        let note = match DeliveryNote::new(level_and_last_event, told, dead) {
             Ok(note) => note,
             Err(rejection) => return Reply::Rejected(rejection),
         };
@@ -177,8 +183,7 @@ impl WebhookRegistry {
         Reply::Done
     }
 
-    /// Removes a dead letter that was redelivered. A missing one is not an error, because newer dead letters may have
-    /// evicted it.
+    /// Removes a dead letter that was redelivered or discarded. A missing one is not an error.
     pub(super) fn remove_dead_letter(&mut self, id: u64, sequence: u64) -> Reply {
         let Some(webhook) = self.all.get_mut(&id) else {
             return Reply::Rejected(Rejection::UnknownWebhook(id));
@@ -223,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_letter_is_counted_once_and_the_oldest_are_dropped_at_the_limit() {
+    fn a_dead_letter_is_counted_once_and_the_oldest_are_dropped_only_below_level_15() {
         let mut state = state();
         state.note_deliveries(1, &open(45, [42, 43]), &[letter(44), letter(45)]);
         state.note_deliveries(1, &open(46, [42]), &[letter(45), letter(46)]);
@@ -235,6 +240,9 @@ mod tests {
         let webhook = state.webhook(1).unwrap();
         assert_eq!((webhook.dead.len(), webhook.dead_total), (DEAD_LETTERS_KEPT, 203));
         assert_eq!(webhook.dead.front().unwrap().sequence, 200);
+        state.extended.level = level::KEPT_DEAD_LETTERS;
+        state.note_deliveries(1, &DeliveryCursor::all_until(300), &[letter(300)]);
+        assert_eq!(state.webhook(1).unwrap().dead.len(), DEAD_LETTERS_KEPT + 1);
     }
 
     #[test]

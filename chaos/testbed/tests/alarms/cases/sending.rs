@@ -32,6 +32,7 @@ rows![
     a_payment_that_is_held_for_an_hour_raises_payment_stuck,
     a_restore_raises_sending_needs_reconciliation,
     a_payment_of_most_of_a_budget_raises_budget_nearly_used,
+    a_budget_beyond_the_outbound_liquidity_raises_sendable_low,
 ];
 
 /// Returns a row whose LND may pay.
@@ -226,6 +227,19 @@ fn a_payment_of_most_of_a_budget_raises_budget_nearly_used() -> Case {
             let raise = ["budget", "set", "shop", "--per-day=0.01btc", "--macaroon", admin.to_str().unwrap()];
             world.cli(0, &raise).await;
         })
+}
+
+fn a_budget_beyond_the_outbound_liquidity_raises_sendable_low() -> Case {
+    async fn allow(world: &TestCluster, amount: &str) {
+        let admin = world.cluster.budget_admin_macaroon().unwrap();
+        let limits = ["--per-payment", amount, "--per-day", amount, "--macaroon", admin.to_str().unwrap()];
+        world.cli(0, &[&["budget", "set", "shop"][..], &limits].concat()).await;
+    }
+    paying("MuxSendableLow")
+        .prepare(async |world| grant(world, LIMITS).await)
+        .cause(async |world| allow(world, "100btc").await)
+        .check(async |world| assert_says(world, "MuxSendableLow", &["may soon fail", "muxcli hints"]).await)
+        .remedy(async |world| allow(world, "100000sat").await)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -149,7 +149,7 @@ impl Walk {
             let mut calls = Vec::new();
             for case in quick {
                 calls.push((case, self.call(case, desk, &desk.client, &case.for_desk).await));
-                if case.rpc.is_for_console() {
+                if case.rpc.is_for_console() && !case.rpc.name().ends_with("/Logout") {
                     calls.push((case, self.call(case, desk, &session, &case.for_desk).await));
                 }
             }

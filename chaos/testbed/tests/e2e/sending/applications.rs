@@ -134,6 +134,15 @@ async fn track_the_payments_of_another(world: &SendingCluster, desk: &ReplicaCli
     assert_paid(&send(swap.clone(), &payable).await.unwrap(), &payable);
 }
 
+#[track_caller]
+pub(super) fn assert_only_state(payment: &Payment) {
+    assert_eq!(payment.status(), PaymentStatus::Succeeded, "{payment:?}");
+    assert_eq!(payment.payment_preimage, hex::encode([0; 32]));
+    assert_eq!((payment.payment_request.as_str(), payment.value_msat, payment.fee_msat), ("", 0, 0));
+    let hops = payment.htlcs.iter().flat_map(|htlc| &htlc.route).flat_map(|route| &route.hops);
+    assert!(hops.into_iter().all(|hop| hop.chan_id == 0), "{payment:?}");
+}
+
 async fn track_a_payment_without_an_owner(world: &SendingCluster, desk: &ReplicaClient) {
     world.step("an application tracks a payment without an owner, and does not repeat it");
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
@@ -145,9 +154,9 @@ async fn track_a_payment_without_an_owner(world: &SendingCluster, desk: &Replica
     assert_eq!(next(&mut updates).await.status(), PaymentStatus::InFlight);
     assert_eq!(send(desk.clone(), &invoice).await.unwrap_err().message(), "payment is in transition");
     world.hold_htlcs(false).await;
-    assert_paid(&final_state(updates).await.unwrap(), &invoice);
+    assert_only_state(&final_state(updates).await.unwrap());
     assert_eq!(send(desk.clone(), &invoice).await.unwrap_err().message(), "invoice is already paid");
-    assert_paid(&track(desk.clone(), &invoice).await.unwrap(), &invoice);
+    assert_only_state(&track(desk.clone(), &invoice).await.unwrap());
     let request = GetOutgoingPaymentRequest { hash: invoice.hash().0.to_vec().into() };
     let shown = desk.sending.clone().get_outgoing_payment(request).await.unwrap().into_inner();
     assert_eq!((shown.root_key_id, shown.budget_name.as_str()), (0, ""));
@@ -193,6 +202,8 @@ async fn rotate_and_remove(world: &SendingCluster, mut desk: ReplicaClient) {
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
     world.hold_htlcs(true).await;
     let _updates = begin_held(desk, &invoice).await;
+    let refused = world.try_cli(0, &["app", "remove", "desk", "--yes"]).await;
+    assert!(refused.err.contains("1 payments in flight"), "{refused:?}");
     let mut rotated = world.app_credential("rotate", "desk", &[]).await;
     world.hold_htlcs(false).await;
     assert_paid(&track(rotated.clone(), &invoice).await.unwrap(), &invoice);

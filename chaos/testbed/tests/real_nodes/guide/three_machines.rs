@@ -153,7 +153,7 @@ fn all_up(list: &Value) -> bool {
     list["members"].as_array().is_some_and(|members| members.len() == 3 && members.iter().all(is_up))
 }
 
-/// Checks each replica as the page says and as Prometheus would, and that the cluster receives.
+/// Checks each replica as the page says, that no stranger reads its metrics, and that the cluster receives.
 async fn check(mut reader: Reader, page: &Page) {
     reader.wait_healthy(2).await;
     reader.receive_through("bob").await;
@@ -161,7 +161,10 @@ async fn check(mut reader: Reader, page: &Page) {
         follow(&mut reader, machine, page.commands(STATUS)).await;
         let target = format!("{machine}.example:9101");
         assert!(page.text_in("yaml").contains(&target));
-        enter(&reader.machines, FIRST, &format!("curl --silent --fail {target}/metrics")).await;
+        let status = format!("curl --silent --output /dev/null --write-out '%{{http_code}}' {target}");
+        assert_eq!(enter(&reader.machines, "alice", &format!("{status}/readyz")).await.trim(), "200");
+        assert_eq!(enter(&reader.machines, "alice", &format!("{status}/metrics")).await.trim(), "403");
+        enter(&reader.machines, machine, "curl --silent --fail localhost:9101/metrics").await;
     }
     reader.wait_for("doctor", |_| true).await;
     println!("{}", enter(&reader.machines, FIRST, &format!("{MUXCLI} status")).await);

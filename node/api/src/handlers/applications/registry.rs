@@ -4,12 +4,19 @@ use super::{commit, view};
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
 use crate::handlers::sending::budget_limits;
+use futures::future::join_all;
 use mux_proto::mux::v1;
+use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::command::CancelScope;
+use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::{Command, Rejection, State};
-use mux_raft::types::ApplicationId;
+use mux_raft::types::{ApplicationId, Scope};
 use muxd_replica::macaroon::REVOCATION_LEASE;
 use tokio::time::{Instant, sleep};
+
+/// The number of a removed application's invoices that are read and canceled together.
+const CANCELS_AT_ONCE: usize = 256;
 
 pub(super) fn list(
     context: &Context,
@@ -71,8 +78,49 @@ pub(super) async fn remove(
     deadline: Instant,
 ) -> Result<v1::Application, ApiError> {
     let id = context.application_named(name)?;
+    // Below feature level 15, this is the only check.
+    if let Some(why) = context.read_cluster(|state| state.removal_obstacle(id)) {
+        return Err(ApiError::Precondition(why));
+    }
     commit(context, ApplicationCommand::Remove { id }, deadline).await?;
+    cancel_open_invoices(context, id, deadline).await.map_err(|why| {
+        ApiError::Unavailable(format!(
+            "the application is removed, but not all of its open invoices are canceled ({why}): repeat the call with the id {id}"
+        ))
+    })?;
     // After the lease, no replica accepts the application's macaroons.
     sleep(REVOCATION_LEASE).await;
     view::current(context, id)
+}
+
+/// Cancels a removed application's open invoices, newest first.
+async fn cancel_open_invoices(
+    context: &Context,
+    id: ApplicationId,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let (scope, order) = (Scope::Application(id), InvoiceOrder::Added);
+    let mut page =
+        InvoicePage { order, first: 1, last: u64::MAX, newest_first: true, limit: CANCELS_AT_ONCE };
+    let has_open = |state: &State| {
+        state.application(id).is_none()
+            && state.scoped(scope).invoice_counts().contains_key(&InvoiceState::Open)
+    };
+    while context.read_cluster(has_open) {
+        let found = context.look_up_cluster(move |cell| cell.scoped(scope).list_invoices(page)).await?;
+        let Some(oldest) = found.last() else { break };
+        page.last = oldest.invoice.add_index.saturating_sub(1);
+        let open = found.iter().filter(|one| one.invoice.state == InvoiceState::Open);
+        let cancels = open.map(|one| {
+            context.submit(
+                Command::CancelInvoice { hash: one.invoice.hash, scope: CancelScope::Invoice },
+                None,
+                deadline,
+            )
+        });
+        // An invoice that has expired meanwhile refuses.
+        let mut errors = join_all(cancels).await.into_iter().filter_map(Result::err);
+        errors.find(|error| !matches!(error, ApiError::Rejected(_))).map_or(Ok(()), Err)?;
+    }
+    Ok(())
 }

@@ -16,7 +16,8 @@ pub(super) fn current(context: &Context, id: ApplicationId) -> Result<v1::Applic
 
 fn application(state: &State, id: ApplicationId) -> Option<v1::Application> {
     let application = state.all_applications().get(&id)?;
-    let (settings, totals) = (&application.settings, state.scoped(Scope::Application(id)).sending_totals());
+    let own = state.scoped(Scope::Application(id));
+    let (settings, totals) = (&application.settings, own.sending_totals());
     let privileges = settings.privileges.iter().map(|privilege| match privilege {
         Privilege::Baking => ApplicationPrivilege::Baking,
         Privilege::SignMessage => ApplicationPrivilege::SignMessage,
@@ -34,6 +35,8 @@ fn application(state: &State, id: ApplicationId) -> Option<v1::Application> {
         budget: sending::budget(state, id.budget_key()),
         root_key_ids: state.application_keys(id).collect(),
         open_invoices: state.open_stored_invoices(id),
+        accepted_invoices: own.accepted_sets().count() as u64,
+        payments_in_flight: own.payments_in_flight().count() as u64,
         received_msat: state.received_by(id).0,
         sent_msat: totals.sent_msat,
         fees_msat: totals.fees_msat,

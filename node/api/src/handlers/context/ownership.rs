@@ -59,7 +59,8 @@ impl Context {
         request: Option<RequestId>,
     ) -> Result<Option<Committed>, ApiError> {
         // The cluster has just generated the hash of a stored invoice.
-        let is_new = matches!(command, Command::AddInvoice(new) if new.terms.kind == InvoiceKind::Stored);
+        let is_new =
+            matches!(command.base(), Command::AddInvoice(new) if new.terms.kind == InvoiceKind::Stored);
         let found = match command.invoice_hash().filter(|_| !is_new) {
             // It may be a hold invoice that must give way.
             Some(hash)
@@ -80,7 +81,7 @@ impl Context {
 
     /// Checks that a command changes only what the application owns. Anything else fails as if it did not exist.
     async fn check_ownership(&self, id: ApplicationId, command: &Command) -> Result<(), ApiError> {
-        match command {
+        match command.base() {
             Command::AddInvoice(new) | Command::AddInvoiceWithPreimage(new, _) => {
                 require(new.terms.owner(&new.secret) == Some(id), closed)
             }
@@ -154,6 +155,7 @@ fn check_privileged(state: &State, caller: ApplicationId, command: &Command) -> 
             }
             ApplicationCommand::AddWebhook(new) if is_own(new.owner) => (Privilege::Webhooks, Ok(())),
             ApplicationCommand::SetWebhookPayments { id, .. }
+            | ApplicationCommand::DiscardDeadLetters { id }
             | ApplicationCommand::RemovePaymentDeadLetter { id, .. } => webhook(*id),
             ApplicationCommand::PutAddress(address) if is_own(address.owner) => {
                 (Privilege::Administration, Ok(()))

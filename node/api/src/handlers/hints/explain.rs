@@ -30,8 +30,9 @@ impl RouteHintService for RouteHints {
         let (context, amount) = (&*self.0, Msat(request.get_ref().amount_msat));
         let (facts, count, turn) =
             (context.node_facts(), context.config.invoices.hints, context.rotation.load(Ordering::Relaxed));
+        let discreet = context.discreet_node_facts(amount);
         context.read_cluster(|state| {
-            let selection = choose(state, &facts, amount, count, turn)?;
+            let selection = choose(state, &discreet, amount, count, turn)?;
             let place = |front: &FrontNode| selection.hints.iter().position(|hint| hint.node == front.node);
             let mut nodes: Vec<_> = state.front_nodes().collect();
             nodes.sort_by_key(|front| place(front).unwrap_or(usize::MAX));
@@ -106,6 +107,7 @@ fn describe(
         zone: known.zone,
         hops: u32::from(is_named) + u32::from(selection.entry_hops.contains_key(&front.node)),
         reachable_msat: known.reach.map(|reach| reach.liquidity_msat),
+        outbound_msat: known.reach.map(|reach| reach.outbound_msat),
         main_peer: main_peer.map(|(peer, _)| bytes(&peer.0)).unwrap_or_default(),
         main_peer_score: main_peer.map_or(0, |(_, score)| score),
         note: note.to_owned(),

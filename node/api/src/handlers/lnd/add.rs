@@ -44,6 +44,7 @@ struct AddRequest {
     fallback_addr: String,
     cltv_expiry: u64,
     route_hints: Vec<lnrpc::RouteHint>,
+    private: bool,
 }
 
 pub(super) async fn add_invoice(
@@ -72,6 +73,7 @@ pub(super) async fn add_invoice(
         fallback_addr: invoice.fallback_addr,
         cltv_expiry: invoice.cltv_expiry,
         route_hints: invoice.route_hints,
+        private: invoice.private,
     };
     let created = create_invoice(context, &metadata, requested).await?;
     Ok(Response::new(lnrpc::AddInvoiceResponse {
@@ -101,6 +103,7 @@ pub(super) async fn add_hold_invoice(
         fallback_addr: invoice.fallback_addr,
         cltv_expiry: invoice.cltv_expiry,
         route_hints: invoice.route_hints,
+        private: invoice.private,
     };
     let created = create_invoice(context, &metadata, requested).await?;
     Ok(Response::new(invoicesrpc::AddHoldInvoiceResp {
@@ -162,6 +165,7 @@ fn wanted(context: &Context, requested: AddRequest) -> Result<InvoiceParams, Lnd
         expiry_secs: expiry(requested.expiry)?,
         min_final_cltv: min_final_cltv(requested.cltv_expiry)?,
         fallback,
+        is_private: requested.private,
         ..InvoiceParams::default()
     })
 }

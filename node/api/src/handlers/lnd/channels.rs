@@ -1,7 +1,7 @@
 //! Reports the channels, peers and fees of the front nodes as those of the virtual node. An application gets
 //! empty lists.
 
-use super::relay::{first, merged};
+use super::relay::{first, merged, merged_or};
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use mux_proto::lnrpc::{
@@ -9,7 +9,9 @@ use mux_proto::lnrpc::{
     FeeReportResponse, ListChannelsRequest, ListChannelsResponse, ListPeersRequest, ListPeersResponse,
     PendingChannelsRequest, PendingChannelsResponse,
 };
+use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::types::Scope;
+use muxd_replica::link::FrontNodeView;
 use std::collections::BTreeSet;
 use tonic::{Code, Response, Status};
 
@@ -27,7 +29,24 @@ pub(super) async fn list_channels(
     request: ListChannelsRequest,
 ) -> RpcResult<ListChannelsResponse> {
     let merge = |all: &mut ListChannelsResponse, one: ListChannelsResponse| all.channels.extend(one.channels);
-    merged(context, "/lnrpc.Lightning/ListChannels", request, merge).await
+    // A client takes a channel that the list omits for closed.
+    let last_known = |node: &FrontNodeView| {
+        let is_enabled =
+            context.read_cluster(|state| state.front_node_mode(&node.node) == FrontNodeMode::Active);
+        if is_enabled && node.last_known_channels().is_none() {
+            return Err(Status::unavailable(format!(
+                "front node {} has not listed its channels since this replica started: start or disable that node",
+                node.alias
+            )));
+        }
+        let wanted = node.last_known_channels().into_iter().flatten().filter(|one| {
+            let is_excluded = if one.private { request.public_only } else { request.private_only };
+            let is_with_peer = request.peer.is_empty() || hex::encode(&request.peer) == one.remote_pubkey;
+            !request.active_only && !is_excluded && is_with_peer
+        });
+        Ok(ListChannelsResponse { channels: wanted.cloned().collect() })
+    };
+    merged_or(context, "/lnrpc.Lightning/ListChannels", request.clone(), merge, last_known).await
 }
 
 pub(super) async fn pending_channels(

@@ -21,6 +21,7 @@ use crate::handlers::RpcResult;
 use crate::handlers::context::{Context, deadline};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use muxd_replica::audit::CallRecord;
 use muxd_replica::macaroon::PaymentCaller;
 use muxd_replica::sending::{Quota, START_WITHIN};
 use std::pin::Pin;
@@ -59,12 +60,13 @@ pub(super) struct Call {
     context: Arc<Context>,
     caller: PaymentCaller,
     deadline: Instant,
+    audit: Arc<CallRecord>,
 }
 
 impl Call {
     fn of<T>(context: &Arc<Context>, request: &Request<T>) -> Self {
-        let caller = PaymentCaller::of(request);
-        Self { context: Arc::clone(context), caller, deadline: deadline(request.metadata()) }
+        let (caller, audit) = (PaymentCaller::of(request), Arc::new(CallRecord::of_payer(request)));
+        Self { context: Arc::clone(context), caller, deadline: deadline(request.metadata()), audit }
     }
 
     fn quota(&self) -> Arc<Quota> {

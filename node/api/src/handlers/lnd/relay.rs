@@ -166,6 +166,21 @@ where
     In: Message + Clone + 'static,
     Out: Message + Default + 'static,
 {
+    merged_or(context, path, request, merge, |_| Ok(Out::default())).await
+}
+
+/// Like [`merged`], but `instead` responds for each front node that fails.
+pub(super) async fn merged_or<In, Out>(
+    context: &Context,
+    path: &'static str,
+    request: In,
+    merge: impl Fn(&mut Out, Out),
+    instead: impl Fn(&FrontNodeView) -> Result<Out, Status>,
+) -> RpcResult<Out>
+where
+    In: Message + Clone + 'static,
+    Out: Message + Default + 'static,
+{
     // Channels and peers have the balances and pending HTLCs of all applications.
     if context.scope() != Scope::Cluster {
         return Ok(Response::new(Out::default()));
@@ -178,7 +193,7 @@ where
         match response {
             Ok(response) => merge(&mut all, response),
             Err(failure) => {
-                missing.push(node.alias.clone());
+                missing.push(node);
                 worst = worst.max(failure);
             }
         }
@@ -186,7 +201,10 @@ where
     if missing.len() == nodes.len() || matches!(worst, Failure::Denied(_)) {
         return Err(worst.status(path));
     }
-    Ok(with_missing(all, &missing))
+    for node in &missing {
+        merge(&mut all, instead(node)?);
+    }
+    Ok(with_missing(all, &Vec::from_iter(missing.iter().map(|node| node.alias.clone()))))
 }
 
 /// Calls every front node, and returns each one's alias and result. Use it only for RPCs that are closed to applications.

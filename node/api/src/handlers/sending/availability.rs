@@ -11,6 +11,7 @@ use muxd_replica::sending::{Availability, Payer, amount_within};
 pub(super) fn of_caller(context: &Context) -> Availability {
     let mut availability = context.sender.availability(context.scope());
     let Some(id) = context.scope().application() else { return availability };
+    availability.demand_msat = 0;
     context.read(|state| {
         let (payment_max_msat, allowed_msat) = allowance(state.unscoped(), id.budget_key());
         for Payer { node, .. } in &mut availability.payers {
@@ -41,7 +42,7 @@ pub(in crate::handlers) fn headline(context: &Context) -> Headline {
 }
 
 pub(super) fn describe(availability: &Availability) -> Headline {
-    let Availability { payers, halt, has_budget } = availability;
+    let Availability { payers, halt, has_budget, .. } = availability;
     let largest_msat = availability.largest_payment_msat();
     let (state, text) = if payers.is_empty() {
         ("off", "No front node has the right to pay.".to_owned())
@@ -59,6 +60,9 @@ pub(super) fn describe(availability: &Availability) -> Headline {
         let sending =
             format!("Sending payments of up to about {}", format_amount(largest_msat / 1_000 * 1_000));
         match obstacles(payers)[..] {
+            [] if availability.low_liquidity_msat().is_some() => {
+                ("degraded", format!("{sending}, but outbound liquidity is low."))
+            }
             [] => ("ok", format!("{sending}.")),
             ref some => ("degraded", format!("{sending}, but {}.", some.join(" and "))),
         }
@@ -100,11 +104,17 @@ mod tests {
             payers: payers.iter().copied().cloned().collect(),
             halt: None,
             has_budget: true,
+            demand_msat: 0,
         };
         for (availability, state, text) in [
             (with(&[]), "off", "No front node has the right to pay."),
             (with(&[&alice]), "ok", "Sending payments of up to about 5,000 sat."),
             (with(&[&alice, &bob]), "degraded", "5,000 sat, but bob cannot pay (it is disabled)."),
+            (
+                Availability { demand_msat: 1, ..with(&[&alice]) },
+                "degraded",
+                "but outbound liquidity is low.",
+            ),
             (with(&[&bob]), "down", "Outgoing payments fail, because bob cannot pay (it is disabled)."),
             (with(&[&Payer { is_probed: false, ..alice.clone() }]), "unchecked", "whether alice can pay."),
             (with(&[&Payer { error: "timed out".into(), ..alice.clone() }]), "unchecked", "alice can pay."),

@@ -9,6 +9,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment};
 use mux_raft::types::{ApplicationId, PaymentHash};
 use muxd_replica::payout_causes::{payee, remedy};
+use muxd_replica::sending::payment_for;
 use std::collections::BTreeMap;
 
 /// The most payments in doubt that the status lists.
@@ -86,6 +87,7 @@ pub(super) fn payment(
     payment: &OutgoingPayment,
     doubts: &BTreeMap<PaymentHash, String>,
 ) -> v1::OutgoingPayment {
+    let payment = &*payment_for(payment, context.scope());
     let attempts = payment.attempts.iter().map(|attempt| v1::PaymentAttempt {
         front_node: crate::handlers::view::node_key(&attempt.request.node),
         front_node_alias: context.sender.alias(&attempt.request.node),

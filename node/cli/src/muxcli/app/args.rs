@@ -46,7 +46,7 @@ pub enum AppCommand {
     /// With a budget, this needs --receive-only, --config or the macaroon from `muxd bake-budget-admin`.
     Rotate(RotateAppArgs),
     /// Revoke an application's macaroons, disable its offers, and delete its budget, webhooks and Lightning addresses.
-    /// Its invoices and payments stay.
+    /// Its open invoices are canceled. Refused while it has accepted invoices or payments in flight.
     Remove {
         /// Name or id of the application.
         #[arg(value_parser = parse_name)]
@@ -130,6 +130,9 @@ pub struct CredentialArgs {
     /// uses.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse_host)]
     pub host: Vec<Address>,
+    /// Print the lndconnect URI, which contains the macaroon, even if the output is JSON or not a terminal.
+    #[arg(long)]
+    pub print_macaroon: bool,
     /// Do not print a QR code.
     #[arg(long)]
     pub no_qr: bool,

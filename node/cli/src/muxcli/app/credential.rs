@@ -10,6 +10,7 @@ use crate::muxcli::output::{self, json, pairs};
 use crate::muxcli::qr;
 use mux_proto::mux::v1::ApplicationCredential;
 use muxd_common::input::address::host;
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 /// Where a new macaroon goes, and the other connection settings of its application.
@@ -21,6 +22,8 @@ pub(super) struct CredentialOutput {
     /// Whether the addresses are a default that works only on this machine.
     is_local_default: bool,
     with_qr: bool,
+    /// Whether the user has asked for the macaroon in the output.
+    is_requested: bool,
     /// The flags with which a repeated command returns a macaroon of the same root key.
     repeat_flags: String,
 }
@@ -50,6 +53,7 @@ impl CredentialOutput {
             },
             is_local_default: is_default && parse_host(client.address()).is_ok_and(|at| at.is_loopback()),
             with_qr: !args.no_qr,
+            is_requested: args.print_macaroon || args.no_file,
             repeat_flags,
         })
     }
@@ -72,16 +76,19 @@ impl CredentialOutput {
         }
         let uri =
             self.certificates.uri(self.addresses.first().map_or("", String::as_str), &credential.macaroon);
+        // A pipe or a file can end up in a log.
+        let uri =
+            (self.is_requested || (!as_json && std::io::stdout().is_terminal())).then_some(uri.as_str());
         let text =
-            if as_json { self.format_json(credential, &uri) } else { self.format_text(credential, &uri) };
+            if as_json { self.format_json(credential, uri) } else { self.format_text(credential, uri) };
         if self.file.is_some() {
             output::print(&text)?;
         } else {
             output::print_secret(&text, &format!("the new macaroon was not delivered: {remedy}"))?;
         }
         if !as_json {
-            if self.with_qr {
-                qr::show_exactly(&uri, false)?;
+            if let Some(uri) = uri.filter(|_| self.with_qr) {
+                qr::show_exactly(uri, false)?;
             }
             if self.is_local_default {
                 output::note("muxcli: the address works only on this machine; --host sets another one");
@@ -97,19 +104,21 @@ impl CredentialOutput {
         Ok(())
     }
 
-    fn format_json(&self, credential: ApplicationCredential, uri: &str) -> String {
+    fn format_json(&self, credential: ApplicationCredential, uri: Option<&str>) -> String {
         let mut result = view::to_json(&credential.application.unwrap_or_default());
         result["root_key_id"] = credential.root_key_id.into();
-        result["macaroon"] = hex::encode(&credential.macaroon).into();
         result["file"] = self.file.as_deref().map(absolute).unwrap_or_default().into();
         result["certificate"] = self.certificates.to_pem().into();
         result["certificate_file"] = self.certificate_file.as_str().into();
         result["addresses"] = self.addresses.clone().into();
-        result["lndconnect"] = uri.into();
+        if let Some(uri) = uri {
+            (result["macaroon"], result["lndconnect"]) =
+                (hex::encode(&credential.macaroon).into(), uri.into());
+        }
         json(&result)
     }
 
-    fn format_text(&self, credential: ApplicationCredential, uri: &str) -> String {
+    fn format_text(&self, credential: ApplicationCredential, uri: Option<&str>) -> String {
         let ApplicationCredential { application, root_key_id, macaroon } = credential;
         let application = application.unwrap_or_default();
         let urls: Vec<_> = self.addresses.iter().map(|address| format!("https://{address}")).collect();
@@ -128,7 +137,10 @@ impl CredentialOutput {
         for old in application.root_key_ids.iter().filter(|id| **id != root_key_id) {
             text += &format!("An earlier macaroon stays valid until you run: muxcli macaroon revoke {old}\n");
         }
-        format!("{text}This URI contains the macaroon, so keep it secret:\n\n{uri}\n")
+        if let Some(uri) = uri {
+            text += &format!("This URI contains the macaroon, so keep it secret:\n\n{uri}\n");
+        }
+        text
     }
 }
 

@@ -187,8 +187,13 @@ impl CoreFixture {
 
     fn at_level(log: LocalConsensus, rejects_all: bool, level: u16) -> Self {
         let screener = Arc::new(TestScreener { rejects_all });
-        let config =
-            CoreConfig { me: ME, node: NODE, report_interval_ms: 1_000, rescue_margin: 4, force_close: true };
+        let config = CoreConfig {
+            me: ME,
+            node: NODE,
+            report_interval_ms: 1_000,
+            rescue_margin: Some(4),
+            force_close: true,
+        };
         let core = LinkCore::new(config, Arc::clone(&screener) as Arc<dyn HtlcScreener>);
         let policy = FrontNodePolicy { scid: SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
         log.commit(Command::raise_feature_level_to(level), None);

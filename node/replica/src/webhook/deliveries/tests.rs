@@ -169,6 +169,30 @@ fn retries_back_off_and_the_event_is_dead_lettered_after_the_retry_period() {
 }
 
 #[test]
+fn no_event_is_given_up_while_the_list_of_dead_letters_is_full() {
+    let rules = DeliveryPolicy::default();
+    let mut deliveries = offered(rules, &Vec::from_iter(1..=150));
+    let mut now = SECOND;
+    let mut fail_for_a_month = |deliveries: &mut Deliveries| {
+        let mut dead = 0;
+        for _ in 0..30 * 24 * 60 {
+            now += 60 * SECOND;
+            for sequence in start_due(deliveries, now) {
+                deliveries.failed(sequence, refused(), now, 0.0);
+            }
+            if let Some(progress) = deliveries.progress() {
+                dead += progress.dead.len();
+                deliveries.noted(&progress);
+            }
+        }
+        dead
+    };
+    assert_eq!((fail_for_a_month(&mut deliveries), deliveries.waiting.len()), (DEAD_LETTERS_KEPT, 50));
+    deliveries.set_listed(DEAD_LETTERS_KEPT - 7);
+    assert_eq!((fail_for_a_month(&mut deliveries), deliveries.waiting.len()), (7, 43));
+}
+
+#[test]
 fn retries_leave_half_of_the_parallel_deliveries_for_new_events() {
     let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2, 3, 4, 5, 6, 7, 8]);
     for sequence in start_due(&mut deliveries, SECOND) {
@@ -256,6 +280,7 @@ fn with_refused(
         }
         if let Some(progress) = deliveries.progress() {
             deliveries.noted(&progress);
+            deliveries.set_listed(0);
         }
         now += Duration::from_millis(10);
     }

@@ -3,12 +3,13 @@
 use super::{ApplicationSettings, LightningAddress, NewRootKey, NewWebhook};
 use crate::machine::offers::{OfferId, OfferRecord};
 use crate::machine::sending::BudgetLimits;
+use crate::machine::spent_tokens::SpentToken;
 use crate::machine::{DeadLetter, DeliveryCursor};
 use crate::types::ApplicationId;
 use serde::{Deserialize, Serialize};
 
-/// An operation on applications. Each is idempotent, except for [`Self::AddWebhook`]. This is a stored format: only
-/// append new variants.
+/// An operation on applications. Each is idempotent, except for [`Self::AddWebhook`] and [`Self::SpendToken`]. This is a
+/// stored format: only append new variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApplicationCommand {
     /// Adds an application without root keys. An id that was removed, or lost in a restore, gets its data back.
@@ -28,7 +29,7 @@ pub enum ApplicationCommand {
         settings: ApplicationSettings,
     },
     /// Revokes an application's root keys, and removes its budget, webhooks and Lightning addresses. Its offers are
-    /// disabled, and its invoices and payments stay.
+    /// disabled, and its invoices and payments stay. From feature level 15 on, the rules of `removal` also apply.
     Remove {
         /// The application's id.
         id: ApplicationId,
@@ -93,4 +94,11 @@ pub enum ApplicationCommand {
         /// Whether requests are refused.
         disabled: bool,
     },
+    /// Removes all dead letters of a webhook, and the record of its missed events. Requires feature level 15.
+    DiscardDeadLetters {
+        /// The webhook's id.
+        id: u64,
+    },
+    /// Ends a ticket or a session of the console. Rejected if it has ended already. Requires feature level 15.
+    SpendToken(SpentToken),
 }

@@ -42,6 +42,7 @@ impl Applications {
     pub(in crate::machine) fn forget_webhook(&mut self, id: u64) {
         self.webhook_owners.remove(&id);
         self.payment_deliveries.remove(&id);
+        self.missed_events.retain(|(webhook, _), _| *webhook != id);
     }
 
     fn webhooks_of(&self, id: ApplicationId) -> Vec<u64> {
@@ -89,6 +90,7 @@ impl ApplicationHandler<'_> {
             self.applications.payment_deliveries.entry(id).or_insert(first);
         } else {
             self.applications.payment_deliveries.remove(&id);
+            self.applications.missed_events.remove(&(id, true));
         }
         Ok(Reply::Done)
     }
@@ -99,7 +101,7 @@ impl ApplicationHandler<'_> {
         told: &DeliveryCursor,
         dead: &[DeadLetter],
     ) -> Result<Reply, Rejection> {
-        let note = DeliveryNote::new(self.payment_sequence, told, dead)?;
+        let note = DeliveryNote::new((self.level, self.payment_sequence), told, dead)?;
         self.check_webhook(id)?;
         if let Some(known) = self.applications.payment_deliveries.get_mut(&id) {
             note.merge_into(&mut known.told, &mut known.dead, &mut known.dead_total);
@@ -112,6 +114,15 @@ impl ApplicationHandler<'_> {
         if let Some(known) = self.applications.payment_deliveries.get_mut(&id) {
             known.dead.retain(|letter| letter.sequence != sequence);
         }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn discard_dead_letters(&mut self, id: u64) -> Result<Reply, Rejection> {
+        self.application_data.webhooks.all.get_mut(&id).ok_or(Rejection::UnknownWebhook(id))?.dead.clear();
+        if let Some(known) = self.applications.payment_deliveries.get_mut(&id) {
+            known.dead.clear();
+        }
+        self.applications.missed_events.retain(|(webhook, _), _| *webhook != id);
         Ok(Reply::Done)
     }
 

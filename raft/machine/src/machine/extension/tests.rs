@@ -98,7 +98,7 @@ proptest! {
         let sent_msat = sent_msat.map(Msat);
         let offer_payment = details.map(|(quantity, note)| payment(quantity, &note));
         let offer_payments = vec![offer_payment.clone()];
-        let extension = CommandExtension { offer_payments, sent_msat, settled_at_ms, refusals: Vec::new(), term_id: None, caller: None, carries_holds: None, premise: None };
+        let extension = CommandExtension { offer_payments, sent_msat, settled_at_ms, ..CommandExtension::default() };
         let command = Command::Tick.with_extension(extension);
         prop_assert_eq!(decode::<Command>(&encode(&command)), Ok(command));
         let extension = RecordExtension { offer_payment, owner: ApplicationId::new(owner), sent_msat, last_command: None };

@@ -11,7 +11,7 @@ use crate::machine::internal::refused;
 use crate::machine::level;
 use crate::machine::model::{
     ACCEPT_SLACK_BLOCKS, DetailsCause, FailReason, FinalState, FrontNode, Htlc, Invoice, InvoiceKind,
-    InvoiceState, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS, TemporaryCause, Verdict,
+    InvoiceState, InvoiceTerms, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS, TemporaryCause, Verdict,
 };
 use crate::machine::parts::CustomRecords;
 use crate::machine::recovery::Admission;
@@ -137,7 +137,7 @@ impl ReceivingHandler<'_> {
     }
 
     /// Checks whether a new HTLC may join a set, and fails the parts that give way to it. For the first HTLC of a
-    /// stateless invoice, also creates the invoice.
+    /// stateless or provisional invoice, also creates the invoice.
     fn check_new(&mut self, key: CircuitKey, proposed: &ProposedHtlc) -> Result<(), JoinRefusal> {
         let admission = self.admission(&key, proposed);
         let is_pending_hold = matches!(admission, Admission::PendingHold(_));
@@ -149,10 +149,13 @@ impl ReceivingHandler<'_> {
             _ if is_on_chain(proposed) => return Err(JoinRefusal::Details(DetailsCause::OnChain)),
             Admission::Refused(cause) => return Err(JoinRefusal::Details(cause)),
             Admission::Regular if undetermined => {}
+            Admission::Regular if self.is_for_removed(proposed) => {
+                return Err(JoinRefusal::Details(DetailsCause::Canceled));
+            }
             Admission::Regular => self.check_expiry(&key, proposed)?,
         }
         if self.known_invoice(&proposed.hash).is_none() {
-            self.create_stateless(proposed)?;
+            self.create_at_first_htlc(proposed)?;
         }
         let unknown = || JoinRefusal::Details(DetailsCause::UnknownInvoice);
         check_secret(self.known_invoice(&proposed.hash).ok_or_else(unknown)?, proposed)?;
@@ -164,7 +167,7 @@ impl ReceivingHandler<'_> {
         if !undetermined || invoice.state != InvoiceState::Open {
             self.check_state(invoice)?;
         }
-        let most_msat = check_total(invoice, proposed)?;
+        let most_msat = check_total(&invoice.terms, proposed)?;
         let plan = if resists_jamming {
             Some(self.plan_join(&key, proposed, most_msat)?)
         } else {
@@ -208,15 +211,15 @@ impl ReceivingHandler<'_> {
                 "the restored cluster does not know yet whether the invoice is paid: try again later".into();
             return Err(Failure { reason: FailureReason::NoRoute, detail });
         }
-        if admission != Admission::Regular {
+        if admission != Admission::Regular || self.is_for_removed(proposed) {
             return Err(refused());
         }
         if self.known_invoice(&hash).is_none() {
-            self.create_stateless(proposed).map_err(|_| refused())?;
+            self.create_at_first_htlc(proposed).map_err(|_| refused())?;
         }
         let invoice = self.known_invoice(&hash).ok_or_else(refused)?;
         let checked = check_secret(invoice, proposed).and_then(|()| self.check_state(invoice));
-        checked.and_then(|()| check_total(invoice, proposed)).map_err(|_| refused())?;
+        checked.and_then(|()| check_total(&invoice.terms, proposed)).map_err(|_| refused())?;
         self.fail_competing_sets(hash, SetFailure::MppTimeout);
         self.fail_set(hash, SetFailure::MppTimeout);
         Ok(())
@@ -281,10 +284,26 @@ impl ReceivingHandler<'_> {
         if waits { JoinRefusal::NotYet } else { JoinRefusal::Temporary(TemporaryCause::NoHeight) }
     }
 
-    fn create_stateless(&mut self, proposed: &ProposedHtlc) -> Result<(), JoinRefusal> {
+    /// Returns whether the HTLC is for an application that can no longer learn of a payment: see `removal`.
+    fn is_for_removed(&self, proposed: &ProposedHtlc) -> bool {
+        self.extended.feature_level() >= level::SAFE_REMOVAL
+            && proposed.terms.owner(&proposed.secret).is_some_and(|owner| self.applications.is_removed(owner))
+    }
+
+    /// Creates the record of a stateless or provisional invoice.
+    fn create_at_first_htlc(&mut self, proposed: &ProposedHtlc) -> Result<(), JoinRefusal> {
         match proposed.terms.kind {
             InvoiceKind::Stored | InvoiceKind::Hold => {
-                Err(JoinRefusal::Details(DetailsCause::UnknownInvoice))
+                let unknown = JoinRefusal::Details(DetailsCause::UnknownInvoice);
+                let new = self.extended.provisional.get(proposed).ok_or(unknown)?.clone();
+                check_total(&new.terms, proposed)?;
+                // An incomplete payment costs its payer nothing, so it may use only half of the owner's limit.
+                if proposed.outgoing_amount_msat < proposed.total_msat && self.check_owner(&new, 2).is_err() {
+                    return Err(JoinRefusal::NoRoom);
+                }
+                self.extended.provisional.remove(proposed);
+                self.store(new, None);
+                Ok(())
             }
             InvoiceKind::Stateless if self.core.time_ms >= proposed.terms.expires_at_ms => {
                 Err(JoinRefusal::Details(DetailsCause::Expired))
@@ -352,11 +371,11 @@ fn new_htlc(key: CircuitKey, session: SessionId, proposed: &ProposedHtlc) -> Htl
 
 /// Checks that the HTLC's total is between the expected amount and twice that amount, and returns that upper limit. The
 /// expected amount is the invoice amount, or the total if the payer chooses the amount.
-fn check_total(invoice: &Invoice, proposed: &ProposedHtlc) -> Result<Msat, JoinRefusal> {
+fn check_total(terms: &InvoiceTerms, proposed: &ProposedHtlc) -> Result<Msat, JoinRefusal> {
     let total_msat = proposed.total_msat;
     let backed = proposed.incoming_amount_msat >= proposed.outgoing_amount_msat;
-    let chosen_by_payer = invoice.terms.amount_msat == Msat::ZERO;
-    let base_msat = if chosen_by_payer { total_msat } else { invoice.terms.amount_msat };
+    let chosen_by_payer = terms.amount_msat == Msat::ZERO;
+    let base_msat = if chosen_by_payer { total_msat } else { terms.amount_msat };
     // If doubling overflows, no representable sum can exceed the limit.
     let most_msat = base_msat.checked_mul(2).unwrap_or(Msat(u64::MAX));
     let is_zero = proposed.outgoing_amount_msat == Msat::ZERO || total_msat == Msat::ZERO;

@@ -28,26 +28,26 @@ impl ReceivingHandler<'_> {
         if self.core.time_ms >= new.terms.expires_at_ms {
             return invalid("the invoice is expired already");
         }
-        if let Err(rejection) = self.check_owner(new) {
+        if let Err(rejection) = self.check_owner(new, 1) {
             return Reply::Rejected(rejection);
         }
-        let invoice = Invoice {
-            payment_request: new.payment_request.clone(),
-            description: new.description.clone(),
-            description_hash: new.description_hash,
-            preimage: preimage.cloned(),
-            ..self.blank_invoice(new.hash, new.secret.clone(), new.terms)
-        };
         self.step.added.push(new.hash);
-        Reply::InvoiceAdded { add_index: self.number_and_insert(invoice) }
+        Reply::InvoiceAdded { add_index: self.store(new.clone(), preimage.cloned()) }
     }
 
-    /// Checks that the invoice's owner, if it has one, exists and is below its limit.
-    fn check_owner(&self, new: &NewInvoice) -> Result<(), Rejection> {
+    /// Inserts an invoice, and returns its `add_index`.
+    pub(super) fn store(&mut self, new: NewInvoice, preimage: Option<Preimage>) -> u64 {
+        let NewInvoice { hash, secret, terms, payment_request, description, description_hash } = new;
+        let blank = self.blank_invoice(hash, secret, terms);
+        self.number_and_insert(Invoice { payment_request, description, description_hash, preimage, ..blank })
+    }
+
+    /// Checks that the invoice's owner, if it has one, exists and is below its limit if each open invoice counts `weight` times.
+    pub(super) fn check_owner(&self, new: &NewInvoice, weight: u64) -> Result<(), Rejection> {
         let Some(owner) = new.terms.owner(&new.secret) else { return Ok(()) };
         check_open_limit(
             self.applications.active(owner)?,
-            self.ownership.open_stored(&self.index.owned, owner),
+            self.ownership.open_stored(&self.index.owned, owner).saturating_mul(weight),
         )
     }
 

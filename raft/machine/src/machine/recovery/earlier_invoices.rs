@@ -124,7 +124,10 @@ impl ReceivingHandler<'_> {
         let (hash, invoice) = (&proposed.hash, self.known_invoice(&proposed.hash));
         let generation = self.recovery.generation_of(proposed, invoice);
         if generation == Some(self.recovery.generation())
-            || invoice.is_some_and(|one| one.state != InvoiceState::Open)
+            || invoice.map_or_else(
+                || self.extended.provisional.get(proposed).is_some(),
+                |one| one.state != InvoiceState::Open,
+            )
         {
             return Admission::Regular;
         }

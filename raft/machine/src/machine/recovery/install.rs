@@ -134,6 +134,8 @@ impl State {
         }
         self.core.last_event = base;
         self.begin_anew();
+        // The original cluster may have received their payments. Their payers can request new ones.
+        self.extended.provisional = Default::default();
         self.core.time_ms = self.core.time_ms.max(time_ms);
         let hasher = Sha256::new_with_prefix(self.core.chain_hash).chain_update(base.to_be_bytes());
         self.core.chain_hash = hasher.finalize().into();

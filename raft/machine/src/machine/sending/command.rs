@@ -160,6 +160,7 @@ impl SendingCommand {
     pub(in crate::machine) fn level(&self) -> u16 {
         match self {
             Self::Start { attempt: Ok(request), .. } if request.node.is_internal() => level::INTERNAL,
+            Self::Start { attempt: Ok(request), .. } if request.waits() => level::WAITING_PAYMENTS,
             Self::AdoptForeign { .. } | Self::SetExclusive { .. } => level::EXCLUSIVE_NODES,
             Self::NoteDeclined { .. } => level::SHARES,
             Self::Cancel { .. } => level::CANCELED_PAYMENTS,

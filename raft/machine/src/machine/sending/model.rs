@@ -57,7 +57,25 @@ impl AttemptRequest {
         Self { node, tag, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 }
     }
 
-    /// Returns whether [`Self::tracking`] has created the request.
+    /// Creates the request of a first attempt that sends nothing, and waits for a disabled node. Requires feature level 15.
+    #[must_use]
+    pub const fn waiting(node: NodePubkey, tag: AttemptTag) -> Self {
+        Self { expires_at_ms: u64::MAX, ..Self::tracking(node, tag) }
+    }
+
+    /// Returns whether [`Self::waiting`] has created the request.
+    #[must_use]
+    pub const fn waits(&self) -> bool {
+        self.only_tracks() && self.expires_at_ms == u64::MAX
+    }
+
+    /// Returns whether the attempt uses this node.
+    #[must_use]
+    pub fn is_at(&self, node: &NodePubkey) -> bool {
+        self.node == *node && !self.waits()
+    }
+
+    /// Returns whether [`Self::tracking`] or [`Self::waiting`] has created the request.
     #[must_use]
     pub const fn only_tracks(&self) -> bool {
         self.timeout_s == 0

@@ -56,6 +56,14 @@ entries! {
     .needs(&[Need::Quorum])
     .alert(5 * MINUTE, &[Label::RootKey], "{job}: the budget of root key {root_key} has used more than 90% of its limit per day");
 
+    SENDABLE_LOW = Entry::warning(
+        "MuxSendableLow",
+        &[Area::Liquidity, Area::Payments],
+        "Add outbound liquidity to a paying node, which `muxcli hints` shows, or lower the budget's limit per payment.",
+    )
+    .needs(&[Need::Quorum])
+    .alert(5 * MINUTE, &[], "{job}: no paying node has the outbound liquidity for two payments that a budget allows");
+
     SENDING_UNCHECKED = Entry::unchecked(
         "MuxSendingUnchecked",
         &[Area::Payments],
@@ -132,6 +140,14 @@ fn of_cluster(availability: &Availability, has_paid: bool) -> Vec<Finding> {
         && let Some(Payer { obstacle: Some(obstacle), is_routine, error, .. }) = first
     {
         found.push(CANNOT_SEND.raise(summary).detail(error).remedy(remedy(*obstacle)).expected(*is_routine));
+    }
+    if let Some(msat) = availability.low_liquidity_msat() {
+        found.push(SENDABLE_LOW.raise(format!(
+            "Outgoing payments may soon fail, because no paying node has more than {} sat of outbound liquidity, and a budget \
+             allows {} sat in two payments.",
+            msat / 1_000,
+            availability.demand_msat / 1_000
+        )));
     }
     for Payer { node, error, .. } in payers.iter().filter(|payer| payer.is_unchecked()) {
         let summary = format!("The paying macaroon and the cap of {} were not checked.", node.alias);

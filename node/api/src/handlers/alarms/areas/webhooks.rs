@@ -8,8 +8,8 @@ entries! {
     // A failed attempt fires no alert, and a dead letter does so for an hour. The old query bridges a leader change.
     WEBHOOK_FAILS = Entry::warning("MuxWebhookFails", &[Area::Webhooks], "Run `muxcli webhook test` with the webhook's id, and fix the error that it shows.")
         .needs(&[Need::Quorum, Need::Reports])
-        .alert(0, &[], "{job}: a webhook event has been undelivered for 10 minutes, or became a dead letter")
-        .only(r#"cause="undelivered""#)
+        .alert(0, &[], "{job}: a webhook event has been undelivered for 10 minutes, became a dead letter, or was missed")
+        .only(r#"cause=~"undelivered|missed""#)
         .query(r#"sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0"#);
 }
 
@@ -21,8 +21,15 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     Check::Metric("mux_webhook_dead_letters", Condition::Above(0.0), |_, _| {
         let summary = "An application has missed events, because its webhook has dead letters.";
-        let remedy = "Once the receiver works, send each of them again with `muxcli webhook redeliver`.";
+        let remedy = "Once the receiver works, send each again with `muxcli webhook redeliver`, or run `muxcli webhook discard`.";
         fails("dead_letters", summary.into()).remedy(remedy)
+    }),
+    Check::Cluster(|context, _| {
+        context.read_cluster(|state| {
+            let has_missed =
+                |id: &u64| [false, true].iter().any(|kind| state.missed_events(*id, *kind).is_some());
+            state.webhooks().map(|webhook| webhook.id).filter(has_missed).map(of_missed_events).collect()
+        })
     }),
     Check::Replica(|context, _| {
         let failures = context.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();
@@ -32,6 +39,13 @@ pub(super) const CHECKS: &[Check] = &[
 
 fn fails(cause: &str, summary: String) -> Finding {
     WEBHOOK_FAILS.raise(summary).about(Label::Cause, cause)
+}
+
+fn of_missed_events(id: u64) -> Finding {
+    let summary =
+        format!("Webhook {id} has missed events, because retention removed them before they were delivered.");
+    let remedy = "Let its application look up its pending orders and payouts, and then run `muxcli webhook discard --all`.";
+    fails("missed", summary).remedy(remedy).about(Label::Webhook, &id.to_string())
 }
 
 /// The finding omits the receiver's error, which only those who may list the webhook can read.

@@ -6,6 +6,8 @@ use mux_proto::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_raft::archive::ScopedCell;
 use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::types::Scope;
+use muxd_replica::sending::payment_for;
 use muxd_replica::sending::records::lnd_payment;
 use tonic::Status;
 
@@ -33,7 +35,8 @@ pub(in crate::handlers::lnd) async fn list_payments(
     if total > 0 && !call.caller.may_read {
         return Err(permission_denied());
     }
-    let mut payments = call.context.look_up(move |cell| page(cell, &request)).await?;
+    let scope = call.context.scope();
+    let mut payments = call.context.look_up(move |cell| page(cell, scope, &request)).await?;
     if payments.len() > PAGE_MAX {
         return Err(Status::resource_exhausted(format!("more than {PAGE_MAX} payments: lower max_payments")));
     }
@@ -51,7 +54,11 @@ pub(in crate::handlers::lnd) async fn list_payments(
 }
 
 /// Returns the requested payments in ascending order, but at most one more than [`PAGE_MAX`].
-fn page(cell: ScopedCell<'_>, request: &ListPaymentsRequest) -> Result<Vec<Payment>, ArchiveUnreadable> {
+fn page(
+    cell: ScopedCell<'_>,
+    scope: Scope,
+    request: &ListPaymentsRequest,
+) -> Result<Vec<Payment>, ArchiveUnreadable> {
     let wanted = match request.max_payments {
         0 => PAGE_DEFAULT,
         count => usize::try_from(count).unwrap_or(usize::MAX).min(PAGE_MAX + 1),
@@ -73,7 +80,7 @@ fn page(cell: ScopedCell<'_>, request: &ListPaymentsRequest) -> Result<Vec<Payme
         for (sequence, payment) in events {
             let payment = calendar.dated_payment(&payment);
             if sequence == payment.index && payments.len() < wanted && is_listed(cell, request, &payment)? {
-                payments.push(lnd_payment(&payment));
+                payments.push(lnd_payment(&payment_for(&payment, scope)));
             }
         }
     }

@@ -11,6 +11,7 @@ use mux_proto::lnrpc::Payment;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{Failure, FailureReason, OutgoingPayment};
 use mux_raft::types::PaymentHash;
+use muxd_common::task;
 use muxd_replica::sending::records::{failure, lnd_reason};
 use muxd_replica::sending::{OpenCall, START_WITHIN, Started};
 use tokio::time::sleep_until;
@@ -57,9 +58,28 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
     let (hash, deadline) = (order.hash, call.deadline.min(call.caller.arrived + START_WITHIN));
     crate::handlers::context::record_payment_hash(&hash);
     match call.context.sender.start(order, deadline).await.map_err(ApiError::from)? {
-        Started::Payment(payment) => Ok(Sent::Recorded(payment)),
+        Started::Payment(payment) => {
+            audit(call, &payment);
+            Ok(Sent::Recorded(payment))
+        }
         Started::Declined(why) => decline(call, Some(hash), why).await,
         blocked @ (Started::InFlight | Started::Paid) => Err(already_sent(&blocked)),
+    }
+}
+
+/// Logs a payment's start, because this replica may not live to see its end, and then that end, even if the caller has left.
+fn audit(call: &Call, payment: &OutgoingPayment) {
+    if payment.has_failed() {
+        return;
+    }
+    call.audit.log_payment(payment);
+    if payment.end.is_none() {
+        let (call, payment) = (call.clone(), payment.clone());
+        task::spawn(async move {
+            if let Ok(ended) = track::final_state(&call.context, payment, false).await {
+                call.audit.log_payment(&ended);
+            }
+        });
     }
 }
 

@@ -13,9 +13,12 @@ use mux_proto::routerrpc::{TrackPaymentRequest, TrackPaymentsRequest};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::{NodePubkey, PaymentHash};
+use mux_raft::types::{NodePubkey, PaymentHash, Scope};
 use muxd_replica::sending::records::lnd_payment;
-use muxd_replica::sending::{HashView, NodeRecord, PayingNodeError, START_WITHIN, not_reconciled};
+use muxd_replica::sending::{
+    HashView, NodeRecord, PayingNodeError, START_WITHIN, not_reconciled, payment_for, record_state,
+    shows_only_state,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -151,8 +154,11 @@ fn at_front_nodes(
     let later = later
         .map_err(|status| Status::unavailable(status.message()))
         .take_until(context.stop().cancelled_owned());
-    let all =
-        stream::iter([Ok(first)]).chain(later).map_ok(|payment| Payment { payment_index: 0, ..payment });
+    let (sender, scope) = (Arc::clone(&context.sender), context.scope());
+    let all = stream::iter([Ok(first)]).chain(later).map_ok(move |payment| {
+        let may_be_own = scope == Scope::Cluster || sender.own_tag(&payment).is_some();
+        if may_be_own { Payment { payment_index: 0, ..payment } } else { record_state(payment) }
+    });
     let is_final =
         |payment: &Payment| matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed);
     Ok(Some(Updates::new(all.try_filter(move |payment| future::ready(!only_final || is_final(payment))))))
@@ -165,11 +171,18 @@ pub(super) fn updates(
     only_final: bool,
     check: fn(OutgoingPayment) -> Result<OutgoingPayment, Status>,
 ) -> Updates<Payment> {
-    let progress = (payment.end.is_none() && !only_final).then(|| context.sender.progress_of(&payment));
-    let last =
-        async move { Ok(context.sender.lnd_payment(&check(final_state(&context, payment, true).await?)?)) }
-            .boxed()
-            .shared();
+    let shown = |context: &Context, payment: &OutgoingPayment| {
+        context.sender.lnd_payment(&payment_for(payment, context.scope()))
+    };
+    let progress = (payment.end.is_none() && !only_final).then(|| {
+        if shows_only_state(&payment, context.scope()) {
+            stream::iter([shown(&context, &payment)]).boxed()
+        } else {
+            context.sender.progress_of(&payment).boxed()
+        }
+    });
+    let last = async move { Ok(shown(&context, &check(final_state(&context, payment, true).await?)?)) };
+    let last = last.boxed().shared();
     let progress = stream::iter(progress).flatten().map(Ok).take_until(last.clone());
     Updates::new(progress.chain(stream::once(last)))
 }
@@ -219,9 +232,9 @@ pub(in crate::handlers::lnd) async fn track_payments(
     });
     context.sender.add_htlcs(&mut in_flight);
     // `None` marks the end of the events, and so of the whole stream.
-    let sender = Arc::clone(&context.sender);
+    let (sender, scope) = (Arc::clone(&context.sender), context.scope());
     let events = events(context, sequence)
-        .map_ok(move |(_, payment)| sender.lnd_payment(&payment))
+        .map_ok(move |(_, payment)| sender.lnd_payment(&payment_for(&payment, scope)))
         .map(Some)
         .chain(stream::iter([None]));
     let progress = stream::iter(progress).flatten().map(|payment| Some(Ok(payment)));

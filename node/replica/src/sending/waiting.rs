@@ -1,0 +1,66 @@
+//! Lets a payment wait within its timeout while the paying nodes are disabled, as for a restart.
+//!
+//! The payment is in the Raft log, so that its caller cannot track it to NOT_FOUND and refund it. Its first attempt sends nothing.
+//! Only the process that started the payment continues it, because no other knows that it was committed while its call was open.
+
+use super::Sender;
+use super::nodes::PayingNodes;
+use super::timers::CHECK_MAX;
+use crate::payout_causes::Cause;
+use mux_raft::machine::model::FrontNodeMode;
+use mux_raft::machine::sending::{AttemptTag, Outcome};
+use mux_raft::machine::{State, level};
+use mux_raft::types::{NodePubkey, PaymentHash};
+use tokio::time::sleep;
+
+impl Sender {
+    /// Returns a disabled paying node, unless an enabled one is connected.
+    pub(super) fn node_to_wait_for(&self) -> Option<NodePubkey> {
+        let nodes = self.nodes().filter(|nodes| !self.has_enabled_node(nodes))?;
+        let disabled = self.members_in(nodes, FrontNodeMode::Disabled).pop();
+        disabled.filter(|_| self.read(State::feature_level) >= level::WAITING_PAYMENTS)
+    }
+
+    fn members_in(&self, nodes: &PayingNodes, mode: FrontNodeMode) -> Vec<NodePubkey> {
+        self.read(|state| {
+            nodes.members(state).into_iter().filter(|node| state.front_node_mode(node) == mode).collect()
+        })
+    }
+
+    fn has_enabled_node(&self, nodes: &PayingNodes) -> bool {
+        self.members_in(nodes, FrontNodeMode::Active).iter().any(|node| nodes.link_client(node).is_some())
+    }
+
+    /// Returns the end of a waiting attempt once this process may continue the payment, or once no attempt can follow.
+    pub(super) async fn wait_for_node(
+        &self,
+        hash: &PaymentHash,
+        tag: AttemptTag,
+        is_starter: bool,
+    ) -> Outcome {
+        let outcome = Outcome::Failed(Cause::Disabled.failure());
+        while let Some(payment) = self.open_payment(hash, tag) {
+            // Only a restore marks such an attempt.
+            if payment.open_attempt().is_some_and(|open| open.is_seen) {
+                self.watches.lock().doubt(tag, "the original cluster may have sent it after the backup");
+            } else {
+                self.watches.lock().confirm(tag);
+                let is_over = self.read(|state| {
+                    state.time_ms() >= payment.retry_until_ms || state.is_payment_canceled(&payment)
+                });
+                if is_over || (is_starter && self.may_stop_waiting(hash, tag, &outcome).await) {
+                    break;
+                }
+            }
+            sleep(CHECK_MAX).await;
+        }
+        outcome
+    }
+
+    /// A node that was just enabled may still be starting.
+    async fn may_stop_waiting(&self, hash: &PaymentHash, tag: AttemptTag, outcome: &Outcome) -> bool {
+        let is_enabled = self.nodes().is_some_and(|nodes| self.has_enabled_node(nodes));
+        self.permits.is_draining()
+            || (is_enabled && Box::pin(self.plan_next(hash, tag, outcome)).await.is_some())
+    }
+}
