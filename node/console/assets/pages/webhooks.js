@@ -58,8 +58,9 @@ function webhookCard(webhook, failure, refresh) {
     ...webhook.dead_letters.map((letter) => ({ ...letter, payment: false })),
     ...(webhook.payments?.dead_letters ?? []).map((letter) => ({ ...letter, payment: true })),
   ];
-  const missed = Object.entries({ invoice: webhook.missed, payment: webhook.payments?.missed }).flatMap(([topic, range]) =>
-    range ? [`Retention removed undelivered ${topic} events from ${range.first} to ${range.last}.`] : [],
+  const missed = Object.entries({ invoice: webhook.missed, payment: webhook.payments?.missed }).flatMap(
+    ([topic, range]) =>
+      range ? [`Retention removed undelivered ${topic} events from ${range.first} to ${range.last}.`] : [],
   );
   const state = webhook.paused
     ? badge("plain", "Paused")
