@@ -280,14 +280,15 @@ describe("a cluster's console", () => {
     }
     const token = await tokenOf(page);
     const { paths } = await (await demo.call("GET", "openapi.json")).json();
-    const reading = [
+    const permitted = [
+      "/mux/v1/logout",
       "/mux/v1/invoice/reference",
       "/mux/v1/invoice/qr",
       "/mux/v1/search/invoices",
       "/mux/v1/search/payments",
     ];
     const writes = Object.keys(paths).filter(
-      (path) => path.startsWith("/mux/") && paths[path].post && !reading.includes(path),
+      (path) => path.startsWith("/mux/") && paths[path].post && !permitted.includes(path),
     );
     assert(writes.length >= 9);
     for (const path of writes) {
@@ -297,6 +298,9 @@ describe("a cluster's console", () => {
         path,
       );
     }
+    await click(page, "Log out");
+    await page.getByLabel("Macaroon file").waitFor();
+    assert.equal((await demo.call("GET", "mux/v1/invoices", token)).status, 401);
   });
 
   test("a link logs in on any replica, its tokens do nothing else, and a revocation ends the session", async () => {
@@ -310,6 +314,7 @@ describe("a cluster's console", () => {
     await sees(page, "via replica 3");
     await page.locator("tbody a").first().waitFor();
     assert(!page.url().includes("login"));
+    assert.equal((await demo.call("POST", "mux/v1/login", link.hash.split("=")[1], {})).status, 401);
     const bake = await demo.call("POST", "v1/macaroon", await tokenOf(page), {
       permissions: [{ entity: "info", action: "read" }],
     });
