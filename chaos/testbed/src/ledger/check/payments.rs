@@ -89,11 +89,17 @@ pub(super) fn honest_payments_are_taken(cx: &mut CheckContext<'_>) {
             continue;
         }
         let expiry = entries.iter().map(|(_, entry)| entry.outgoing_expiry).min().unwrap_or(0);
+        // A held part is failed with the height at which it was accepted, so only another part shows the blocks since then.
+        let heights = payment.parts.iter().filter_map(|part| match &part.end {
+            Some(PartOutcome::Failed(failure)) => failure.height(),
+            _ => None,
+        });
+        let highest = heights.max().unwrap_or(0);
         for part in &payment.parts {
             let Some(PartOutcome::Failed(failure)) = &part.end else { continue };
             let at_once = part.ended_unix_ms.saturating_sub(part.sent_unix_ms) < REFUSED_AT_ONCE_MS;
             let Some(height) = at_once.then(|| failure.height()).flatten() else { continue };
-            if expiry >= height + FINAL_BLOCKS_MIN {
+            if expiry >= highest + FINAL_BLOCKS_MIN {
                 let (label, hash, front) = (&payment.order.label, payment.order.hash, part.front.short());
                 let evidence = format!(
                     "{label}, hash {hash}: part {front} {}/{} was rejected at height {height}, although no part expires before {expiry}",

@@ -203,7 +203,7 @@ fn refuse(payment: &mut PaymentRecord, view: &mut ClusterView, height: u32) {
 #[test]
 fn refusing_a_valid_payment_is_a_violation_unless_blocks_delays_or_a_close_explain_it() {
     assert_breaks("honest_payment_refused", |payment, view| refuse(payment, view, 103));
-    for excuse in 0..5 {
+    for excuse in 0..6 {
         let (mut payments, mut view) = balanced();
         refuse(&mut payments[0], &mut view, if excuse == 0 { 104 } else { 103 });
         match excuse {
@@ -211,6 +211,11 @@ fn refusing_a_valid_payment_is_a_violation_unless_blocks_delays_or_a_close_expla
             2 => view.lnds[1].htlcs[0].closing_unix_ms = 1,
             3 => payments[0].order.expect = ExpectedOutcome::Any,
             4 => payments[0].parts.iter_mut().for_each(|part| part.ended_unix_ms += 1_000),
+            5 => {
+                let earlier = payments[0].parts[0].clone();
+                refuse(&mut payments[0], &mut view, 104);
+                payments[0].parts[0] = earlier;
+            }
             _ => {}
         }
         assert_eq!(check(&payments, &view), [], "excuse {excuse}");
