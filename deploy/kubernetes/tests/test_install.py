@@ -71,6 +71,17 @@ def test_install_with_the_values_of_the_readme(new_release):
     assert new_release.muxcli("console", "--url", "mux.example")["link"].startswith("https://mux.example/console/#login=")
 
 
+def test_a_new_cluster_starts_in_one_zone_only_on_request(new_release):
+    release = new_release
+    release.values["scheduling"] = {"nodeSelector": {"topology.kubernetes.io/zone": "zone-a"}, "hostAntiAffinity": False}
+    release.install(wait=False)
+    until("the replicas wait for zones", lambda: "zoneSpread=ScheduleAnyway" in release.kubectl("logs", "mux-2"))
+    assert "replica started" not in release.kubectl("logs", "mux-0")
+    release.helm("uninstall", release.name, "--wait")
+    release.install("scheduling.zoneSpread=ScheduleAnyway")
+    release.pay_invoice()
+
+
 def test_hooks_backups_and_tests_respect_quotas_and_scheduling(new_release):
     release = new_release
     release.kubectl("create", "quota", "compute", "--hard=requests.cpu=8,requests.memory=16Gi,limits.memory=32Gi")
