@@ -13,7 +13,7 @@ pub enum TrafficClass {
 }
 
 /// The transport that a replica uses to reach its peers. Production uses TCP with mutual TLS; a simulation provides its
-/// own implementation in [`ReplicaDependencies::net`](crate::replica::Wiring::net).
+/// own implementation in [`ReplicaDependencies::net`](crate::replica::ReplicaDependencies::net).
 pub trait PeerNetwork: fmt::Debug + Send + Sync + 'static {
     /// Returns a channel to the replica at `address`. The channel connects and reconnects on demand. The caller keeps
     /// using it until the address or [`PeerNetwork::generation`] changes.
