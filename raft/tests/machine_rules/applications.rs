@@ -3,6 +3,7 @@
 use super::*;
 use mux_raft::machine::applications::*;
 use mux_raft::machine::sending::BudgetLimits;
+use mux_raft::machine::spent_tokens::{SPENT_TOKENS_MAX, SpentToken};
 use mux_raft::machine::{DeadLetter, DeliveryCursor};
 
 impl MachineHarness {
@@ -230,4 +231,22 @@ fn raising_the_indexes_never_lowers_them_and_earlier_invoices_stay_payable() {
     assert_eq!((paid.add_index, paid.settle_index), (1, 501));
     assert_eq!(world.state.settled_early_at_ms(&paid), Some(NOW));
     assert_eq!((world.state.payment_sequence(), world.state.has_used_sending()), (500, false));
+}
+
+#[test]
+fn the_spent_tokens_of_one_owner_do_not_keep_another_from_logging_out() {
+    let token = |owner, number: usize| {
+        let mut id = [0; 12];
+        id[..8].copy_from_slice(&number.to_be_bytes());
+        SpentToken { owner, id, keep_ms: 60_000 }
+    };
+    let spend = |owner, number| ApplicationCommand::SpendToken(token(owner, number));
+    let mut world = shared_cluster();
+    (0..SPENT_TOKENS_MAX).for_each(|number| world.manage(spend(Some(7), number)));
+    assert_ne!(world.try_manage(spend(Some(7), SPENT_TOKENS_MAX)), Reply::Done);
+    world.manage(spend(None, 0));
+    assert_ne!(world.try_manage(spend(None, 0)), Reply::Done);
+    assert_eq!([None, Some(8)].map(|owner| world.state.is_token_spent(&token(owner, 0))), [true, false]);
+    world.time_ms += 60_000;
+    world.manage(spend(Some(7), SPENT_TOKENS_MAX));
 }

@@ -8,7 +8,7 @@ use mux_testbed::cluster::until;
 use serde_json::{Value, json};
 use std::time::Instant;
 
-/// The permissions that a proxy's macaroon needed in version 0.6.0.
+/// The permissions of a proxy's macaroon that was baked without those for the firewall.
 const FORMER_PERMISSIONS: &[&str] = &[
     "/lnrpc.Lightning/GetInfo",
     "/lnrpc.Lightning/ListChannels",

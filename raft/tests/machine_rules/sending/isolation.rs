@@ -1,7 +1,7 @@
 //! One hash that several applications send.
 
 use super::*;
-use crate::applications::{raise_to, shared_cluster};
+use crate::applications::{add_webhook, raise_to, shared_cluster};
 use mux_raft::machine::applications::ApplicationCommand;
 
 pub(super) fn with_applications() -> MachineHarness {
@@ -70,6 +70,19 @@ fn a_second_application_paying_the_same_hash_gets_a_failure_visible_only_to_itse
     assert_eq!(tracked(&world), [Some((1, false)), None], "pruning keeps the owner of a paid hash");
     send(&mut world, 2, 6);
     assert_eq!(tracked(&world), [Some((1, false)), Some((6, true))]);
+}
+
+#[test]
+fn a_refused_payment_that_retention_removes_is_missed_only_by_its_owners_webhook() {
+    let mut world = with_applications();
+    (1..=2).for_each(|owner| drop(world.try_manage(add_webhook(owner))));
+    send(&mut world, 1, 1);
+    send(&mut world, 2, 2);
+    world.sending(end(1, 1, paid(1), None));
+    world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
+    (0..3).for_each(|_| world.jump(HOUR_MS));
+    let missed = [1, 2].map(|id| world.state.missed_events(id, true).map(|range| (range.first, range.last)));
+    assert_eq!(missed, [None, Some((2, 3))]);
 }
 
 #[test]

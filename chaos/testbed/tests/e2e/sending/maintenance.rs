@@ -3,6 +3,12 @@
 use super::*;
 use mux_proto::lnrpc::PaymentFailureReason;
 
+async fn with_disabled_node(replicas: u16) -> SendingCluster {
+    let world = SendingCluster::start(|options| (options.lnds, options.replicas) = (1, replicas)).await;
+    world.cli(0, &["front-node", "disable", "alice"]).await;
+    world
+}
+
 async fn begin_waiting(world: &SendingCluster, at: usize, timeout_seconds: i32) -> ForeignInvoice {
     let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
     let payment_request = invoice.encode();
@@ -37,4 +43,55 @@ async fn a_payment_waits_within_its_timeout_for_a_disabled_node() {
     world.world.cluster.replicas[0].process.kill().await.unwrap();
     assert_eq!(world.wait_final(1, &orphan).await.status(), PaymentStatus::Failed);
     assert_eq!(world.payers_of(&orphan).await.len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_payment_does_not_delay_the_shutdown_of_its_replica() {
+    let mut world = with_disabled_node(3).await;
+    let invoice = begin_waiting(&world, 0, 600).await;
+    assert!(world.world.cluster.replicas[0].process.terminate(SOON).await.unwrap().success());
+    assert_eq!(world.wait_final(1, &invoice).await.status(), PaymentStatus::Failed);
+    assert_eq!(world.payers_of(&invoice).await.len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_payment_keeps_waiting_for_an_enabled_node_that_cannot_pay_yet() {
+    let world = with_disabled_node(1).await;
+    let stall = async |stop| {
+        let request = StopChainBackendRequest { stop, ..Default::default() };
+        world.cluster.lnds[ALICE].control().stop_chain_backend(request).await.unwrap();
+    };
+    let invoice = begin_waiting(&world, 0, 600).await;
+    stall(true).await;
+    world.cli(0, &["front-node", "enable", "alice"]).await;
+    wait_until("the replica has found that the node cannot pay", || async {
+        let alarms = world.json(0, &["status"]).await["sending_alarms"].to_string();
+        alarms.contains("because its chain backend").then_some(())
+    })
+    .await;
+    stall(false).await;
+    assert_paid(&world.wait_final(0, &invoice).await, &invoice);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the fence in real time; the stage `long-tests` runs it"]
+async fn restores_take_a_waiting_payment_for_one_that_may_have_been_sent() {
+    let mut world = with_disabled_node(3).await;
+    let invoice = begin_waiting(&world, 0, 10).await;
+    let backup = world.cluster.dir().join("backup");
+    world.cli(0, &["backup", "save", backup.to_str().unwrap()]).await;
+    world.cli(0, &["front-node", "enable", "alice"]).await;
+    assert_paid(&world.wait_final(0, &invoice).await, &invoice);
+    kill_all(&mut world.world).await;
+
+    restore(&mut world.world, &backup, 0, &[]).await;
+    world.world.cluster.wait_ready(SOON).await.unwrap();
+    world.wait_connected(0).await;
+    let admin = world.spender(0).with_macaroon(&world.cluster.budget_admin_macaroon().unwrap());
+    let request = ReconcilePaymentsRequest { former_replicas_stopped: true };
+    assert_eq!(admin.unwrap().sending.reconcile_payments(request).await.unwrap().get_ref().adopted, 1);
+    assert_paid(&world.wait_final(0, &invoice).await, &invoice);
+    let shown = world.json(0, &["payment", "show", &invoice.hash().to_string()]).await;
+    assert_eq!(shown["attempts"].as_array().unwrap().len(), 2, "the payment has never ended: {shown}");
+    assert_eq!(world.payers_of(&invoice).await.len(), 1);
 }
