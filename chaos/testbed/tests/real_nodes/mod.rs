@@ -225,11 +225,7 @@ impl Network {
             absent_replicas,
             start_as: mux_testbed::cluster::StartOptions { level_hold, ..Default::default() },
             dir: Some(dir.0.path().join("mux")),
-            settings: vec![
-                ("cluster.network".to_owned(), format!("{:?}", backend.network)),
-                // Up to 0.6.0, `muxd init` wrote this low margin. Newer replicas must use their higher default instead.
-                ("links.rescue_margin_blocks".to_owned(), "4".to_owned()),
-            ],
+            settings: vec![("cluster.network".to_owned(), format!("{:?}", backend.network))],
             ..ClusterOptions::new(executable)
         };
         let cluster = Cluster::start(options).await.unwrap();
