@@ -11,11 +11,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 async fn start(node_source: NodeSource, change: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
-    TestCluster::start(|options| {
+    let world = TestCluster::start(|options| {
         (options.lnds, options.node_source, options.paying_nodes) = (1, node_source, true);
         change(options);
+    });
+    let world = world.await;
+    // A join at the same time as the leader's would be refused.
+    wait_until("the leader has applied the initial join file", || async {
+        let listed = world.json(0, &["front-node", "list"]).await;
+        let is_initial = matches!(node_source, NodeSource::InitialJoinFiles);
+        (!is_initial || listed["front_nodes"][0]["from_configuration"] == false).then_some(())
     })
-    .await
+    .await;
+    world
 }
 
 /// Returns the commands of the first code block in a section of the manual that has any.
