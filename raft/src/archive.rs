@@ -1,6 +1,6 @@
 //! The archive, which stores finished invoices, unpaid invoices and old events after they leave the in-memory state.
 //!
-//! The state machine decides what to archive ([`crate::machine::archive`]), and this module stores and looks up the
+//! The state machine decides what to archive ([`crate::machine::model::archive`]), and this module stores and looks up the
 //! records. Every reader passes the [`ArchiveTip`] of the state that it read, so that it gets a consistent view. The
 //! archive may hold records beyond that tip, for example after a crash or while it is being fetched from another
 //! replica.
@@ -37,12 +37,12 @@ pub use scoped::ScopedCell;
 
 use crate::damage::JOIN_ANEW;
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::{
+use crate::machine::books::ledger::LedgerPage;
+use crate::machine::model::Event;
+use crate::machine::model::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
-use crate::machine::ledger::LedgerPage;
-use crate::machine::model::Event;
-use crate::machine::parts::Part;
+use crate::machine::model::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{ApplicationId, PaymentHash};
 use std::ops::{Range, RangeInclusive};

@@ -190,8 +190,9 @@ impl Consensus for LocalConsensus {
 
     /// Applies the real membership rules. The other members exist only as entries in the status.
     async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {
-        let (retired, seats) =
-            self.cell.read(|state| (state.retired_replicas().clone(), state.seats().clone()));
+        let (retired, seats) = self.cell.read(|state| {
+            (state.cluster.members.retired_replicas().clone(), state.cluster.members.seats().clone())
+        });
         let list = MemberList { members: self.members().await?, retired, seats };
         let Some(warnings) = judge(&list, &change)? else { return Ok(MemberChanged::default()) };
         if let MemberChange::AddLearner { id, address } = &change

@@ -3,8 +3,8 @@
 //! This is a stored format, encoded by position. From feature level 14 on, the writer's last command follows the chunk.
 
 use crate::codec_error::CodecError;
-use crate::machine::history::{Head, TermEntry};
-use crate::machine::receipt::RecordOrigin;
+use crate::machine::restore::history::RecordOrigin;
+use crate::machine::restore::history::{Head, TermEntry};
 use crate::machine::{Envelope, LogPosition, State};
 use crate::raft_types::{Entry, LoggedCommand, position};
 use crate::types::{LogIndex, LogTimeMs};
@@ -60,11 +60,11 @@ impl LogChunk {
         };
         let is_at_end = entries.last().is_some_and(|last| last.log_id.index == state.applied().index);
         Self {
-            generation: state.generation(),
-            parent: state.parent_origin().map(|parent| (parent.generation, parent.index)),
+            generation: state.restore.generation(),
+            parent: state.restore.parent_origin().map(|parent| (parent.generation, parent.index)),
             entries: entries.iter().map(copy).collect(),
             state_hash,
-            definition: is_at_end.then(|| state.definition().digest()),
+            definition: is_at_end.then(|| state.cluster.definition().digest()),
             last_command: state.head().last_command,
         }
     }

@@ -437,7 +437,7 @@ impl Consensus for Replica {
     async fn test_handshake(&self, target: ReplicaId) -> Option<HandshakeFailure> {
         let local = &self.core.local;
         let (tls, address) = (self.tls.as_ref()?, local.address_of(target)?);
-        let peer_slot = local.cell.read(|state| state.seat_of(target));
+        let peer_slot = local.cell.read(|state| state.cluster.members.seat_of(target));
         let has_quorum = local.status.borrow().quorum;
         tls.test_handshake(HandshakeParties { own: local.id, peer: target, peer_slot, has_quorum }, &address)
             .await

@@ -65,8 +65,8 @@ use files::{Checkpoint, RawEntry, directory, read_log, read_marks, unpack};
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::FirewallChange;
-use mux_raft::machine::archive::NewRecord;
 use mux_raft::machine::command::{COMMAND_FORMAT, CancelScope, NewInvoice};
+use mux_raft::machine::model::archive::NewRecord;
 use mux_raft::machine::model::{
     FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy, InvoiceKind, InvoiceState, InvoiceTerms,
 };
@@ -219,8 +219,10 @@ fn current_commands() -> Vec<Command> {
             store: StoreId([3; 16]),
         },
         Command::WantReplicas { names: BTreeMap::from([(1, "mux-0".into()), (4, "mux-3".into())]) },
-        Command::DiskSpace(mux_raft::machine::disk_space::DiskSpaceCommand::Measured(Default::default())),
-        Command::Clock(mux_raft::machine::clock::ClockCommand::Confirm { date_ms: 1 }),
+        Command::DiskSpace(mux_raft::machine::books::disk_space::DiskSpaceCommand::Measured(
+            Default::default(),
+        )),
+        Command::Clock(mux_raft::machine::cluster::clock::ClockCommand::Confirm { date_ms: 1 }),
         Command::WidenMargin,
     ]
 }
@@ -284,49 +286,52 @@ fn old_logs_give_the_same_replies_events_and_states() {
 
 #[test]
 fn replaying_the_front_node_removal_fixture_fails_the_same_sets() {
-    let machine = FixtureReplayer::replay_file(level::REMOVAL_FAILS_SETS, "removal.bin", "removal.txt");
+    let machine = FixtureReplayer::replay_file(level::SINCE.removal_fails_sets, "removal.bin", "removal.txt");
     assert!(write::failed_with_a_node(&machine.state, 0) > 0);
 }
 
 #[test]
 fn the_fixtures_contain_webhook_state_a_deleted_invoice_and_a_revoked_root_key() {
-    let state = FixtureReplayer::replay(level::CLIENTS).state;
-    let webhook = state.webhook(1).unwrap();
+    let state = FixtureReplayer::replay(level::SINCE.clients).state;
+    let webhook = state.applications.webhook(1).unwrap();
     assert_eq!((webhook.told.open.len(), webhook.dead.len(), webhook.dead_total), (1, 1, 2), "{webhook:?}");
     assert!(webhook.told.without_gap() < webhook.told.until);
-    assert!(state.is_deleted(&with_preimage().hash) && state.root_keys()[&1].revoked);
+    assert!(state.receiving.is_deleted(&with_preimage().hash) && state.applications.root_keys()[&1].revoked);
 }
 
 #[test]
 fn the_fixtures_contain_a_committed_hold_invoice_and_an_invoice_settled_early() {
-    let state = FixtureReplayer::replay(level::COMMITMENTS).state;
-    let [settled, held] = write::HOLDS.map(|number| state.invoice(&support::hash(number)).unwrap());
-    assert!(state.settled_early_at_ms(settled).is_some() && state.is_committed(&held.hash));
+    let state = FixtureReplayer::replay(level::SINCE.commitments).state;
+    let [settled, held] = write::HOLDS.map(|number| state.receiving.invoice(&support::hash(number)).unwrap());
+    assert!(state.receiving.settled_early_at_ms(settled).is_some() && state.sets().is_committed(&held.hash));
     let parts: Vec<_> =
-        held.set.iter().flat_map(|set| &set.parts).map(|key| state.htlc(key).unwrap()).collect();
+        held.set.iter().flat_map(|set| &set.parts).map(|key| state.receiving.htlc(key).unwrap()).collect();
     assert!(parts[0].on_chain && parts[1].final_state.is_final());
-    assert!(state.htlc_deadline(parts[0]) > parts[0].settle_deadline(state.settings().margin_blocks));
+    assert!(
+        state.sets().htlc_deadline(parts[0])
+            > parts[0].settle_deadline(state.cluster.settings().margin_blocks)
+    );
 }
 
 #[test]
 fn verified_channels_are_in_the_fixtures() {
-    let state = FixtureReplayer::replay(level::VERIFIED_CHANNELS).state;
-    let is_verified = |chan_id| state.admits_holds(&support::node(2), chan_id);
+    let state = FixtureReplayer::replay(level::SINCE.verified_channels).state;
+    let is_verified = |chan_id| state.cluster.admits_holds(&support::node(2), chan_id);
     assert!(is_verified(write::NEW_CHANNEL) && !is_verified(write::NEW_CHANNEL + 1));
 }
 
 #[test]
 fn the_defenses_against_jamming_are_in_the_fixtures() {
-    let state = FixtureReplayer::replay(level::JAMMING).state;
-    assert_eq!(state.sets_of(&support::hash(205)).count(), 2);
-    assert_eq!(state.channels_under_pressure(&support::node(2)), 1);
-    assert!(state.firewall_rules().eq([[2, 3]]));
+    let state = FixtureReplayer::replay(level::SINCE.competing_sets).state;
+    assert_eq!(state.receiving.sets_of(&support::hash(205)).count(), 2);
+    assert_eq!(state.sets().channels_under_pressure(&support::node(2)), 1);
+    assert!(state.cluster.firewall_rules().eq([[2, 3]]));
 }
 
 #[test]
 fn a_set_that_lost_an_on_chain_part_is_in_the_fixtures() {
-    let state = FixtureReplayer::replay(level::ON_CHAIN_PARTS).state;
-    let set = state.sets_of(&support::hash(206)).next().unwrap();
+    let state = FixtureReplayer::replay(level::SINCE.on_chain_parts).state;
+    let set = state.receiving.sets_of(&support::hash(206)).next().unwrap();
     assert_eq!((set.parts.len(), set.sum_msat), (1, Msat(600)));
 }
 
@@ -395,7 +400,7 @@ fn goes_on_alike(old: u16) {
     }
     assert!(replayed.state == restored.state);
     assert_eq!(replayed.state.feature_level(), COMMAND_FORMAT);
-    assert!(replayed.state.archive_tip().next > 0, "finished invoices leave memory at the new level");
+    assert!(replayed.state.books.archive_tip().next > 0, "finished invoices leave memory at the new level");
 }
 
 /// Shows that the next test reads the write-ahead file.
@@ -439,19 +444,20 @@ async fn a_data_directory_of_an_old_version_starts_and_reaches_the_current_featu
 
 /// Checks that an upgrade has kept every decided settle, accepted hold invoice and payment in flight.
 fn assert_keeps_promises(before: &State, after: &State, level: u16) {
-    let settling = before.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
-    let held = write::HOLDS.iter().filter_map(|number| before.invoice(&support::hash(*number)));
+    let settling = before.receiving.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
+    let held = write::HOLDS.iter().filter_map(|number| before.receiving.invoice(&support::hash(*number)));
     let promised: Vec<_> =
-        settling.chain(held.filter(|invoice| before.is_committed(&invoice.hash))).collect();
+        settling.chain(held.filter(|invoice| before.sets().is_committed(&invoice.hash))).collect();
     assert!(!promised.is_empty(), "level {level}");
     for old in promised {
-        let new = after.invoice(&old.hash).unwrap();
+        let new = after.receiving.invoice(&old.hash).unwrap();
         assert_eq!(
             (new.state, &new.set, &new.preimage),
             (old.state, &old.set, &old.preimage),
             "level {level}"
         );
     }
-    let in_flight = |state: &State| state.payments_in_flight().map(|one| one.hash).collect::<Vec<_>>();
+    let in_flight =
+        |state: &State| state.sending.payments_in_flight().map(|one| one.hash).collect::<Vec<_>>();
     assert_eq!(in_flight(after), in_flight(before), "level {level}");
 }

@@ -61,7 +61,7 @@ impl History {
     fn run(&mut self, action: &ScenarioStep) {
         if matches!(action, ScenarioStep::Snapshot) {
             self.twin.state = State::decode_snapshot(&self.twin.encode_snapshot()).unwrap();
-            self.twin.archive.check(self.twin.archive_tip()).unwrap();
+            self.twin.archive.check(self.twin.books.archive_tip()).unwrap();
         }
         for entry in self.outside.entries(action, &self.state) {
             self.apply(entry);
@@ -97,7 +97,8 @@ impl History {
         for bill in &self.reference.invoices {
             let invoice = self.state.invoice(&bill.hash).unwrap();
             // Only ticks expire archived unpaid invoices, so their expiry may lag by a few entries.
-            let rests = self.state.state.invoice(&bill.hash).is_none() && invoice.state == InvoiceState::Open;
+            let rests = self.state.state.receiving.invoice(&bill.hash).is_none()
+                && invoice.state == InvoiceState::Open;
             let is_over = rests && invoice.terms.expires_at_ms <= self.state.time_ms();
             let state = if is_over { InvoiceState::Expired } else { invoice.state };
             let ours = (state, invoice.attempt, u128::from(invoice.received_msat.0));
@@ -121,7 +122,7 @@ fn asks_archive(seen: &StateView, envelope: &Envelope) -> bool {
     let Command::OfferHtlcs { node, offers: htlcs, .. } = &envelope.command else { return false };
     htlcs.iter().any(|proposed| {
         let key = CircuitKey { node: *node, chan_id: proposed.chan_id, htlc_id: proposed.htlc_id };
-        seen.state.htlc(&key).is_none() && seen.htlc(&key).is_some()
+        seen.state.receiving.htlc(&key).is_none() && seen.htlc(&key).is_some()
     })
 }
 
@@ -151,7 +152,7 @@ impl Coverage {
         self.settled += witness.settled;
         self.partial += witness.partial;
         self.retried += u64::from(witness.attempts > 1);
-        self.archived += history.state.archive_tip().next;
+        self.archived += history.state.books.archive_tip().next;
         self.from_archive += history.from_archive;
         for part in &history.reference.parts {
             if let Some(Verdict::Fail(reason)) = part.verdict {

@@ -1,8 +1,8 @@
 //! The last payload of a blinded payment, and the offer's details in it.
 
 use crate::payee::{HEIGHT, PAYEE, POLICY};
+use mux_raft::machine::applications::offers::OfferPayment;
 use mux_raft::machine::command::ProposedHtlc;
-use mux_raft::machine::offers::OfferPayment;
 use muxd_lightning::onion::payer::{PayloadBuilder, build_onion};
 use muxd_lightning::screen::{InterceptedHtlc, Screened, screen};
 

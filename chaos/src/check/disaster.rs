@@ -2,7 +2,7 @@
 
 use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{FinalState, Invoice, InvoiceState};
-use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::machine::restore::RestoreGap;
 use mux_raft::types::{CircuitKey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -17,8 +17,8 @@ use front_nodes::FrontNodeModel;
 use holds::HeldPayment;
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::machine::command::{COMMAND_FORMAT, Command, Envelope};
+use mux_raft::machine::model::reply::Reply;
 use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason, LND_INTERCEPT_DELTA, Settings};
-use mux_raft::machine::reply::Reply;
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::types::{BlockHeight, LogTimeMs, PaymentHash};
 use rand::RngExt as _;
@@ -138,7 +138,7 @@ impl DaySimulation {
                 ..
             } => {
                 hold.decided = true;
-                let deadline = lnd_fails_at - self.state.settings().margin_blocks;
+                let deadline = lnd_fails_at - self.state.cluster.settings().margin_blocks;
                 (height < deadline).then(|| {
                     format!("{hash} was failed at height {height}, before its deadline at height {deadline}")
                 })

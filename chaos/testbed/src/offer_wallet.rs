@@ -7,7 +7,7 @@ use crate::ledger::unix_ms;
 use crate::lndsim::{node_secret, payee::ForeignInvoice};
 use crate::payer::PaymentPlan;
 use anyhow::{Context as _, Result};
-use mux_raft::machine::offers::OfferPayment;
+use mux_raft::machine::applications::offers::OfferPayment;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_lightning::blinding::blind;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed, Network};

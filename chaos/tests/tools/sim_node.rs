@@ -170,7 +170,7 @@ impl SingleReplicaFixture {
             up.filter(|link| link.receivable_msat.is_some()).count() == ALIASES.len()
         })
         .await;
-        let healthy = || self.replica.state().read(|state| state.healthy_front_nodes().count());
+        let healthy = || self.replica.state().read(|state| state.nodes().healthy_front_nodes().count());
         eventually("both LNDs are healthy", || healthy() == ALIASES.len()).await;
     }
 

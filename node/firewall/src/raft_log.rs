@@ -20,7 +20,7 @@ const LISTED_PEER: u8 = b'p';
 #[must_use]
 pub fn rules_in(state: &State) -> FirewallRules {
     let mut rules = FirewallRules::default();
-    for value in state.firewall_rules() {
+    for value in state.cluster.firewall_rules() {
         // Cannot fail, because only `changes` creates values.
         let _ = rules.merge(value);
     }
@@ -93,7 +93,7 @@ fn each_setting(all: FirewallSettings) -> [FirewallSettings; 10] {
 mod tests {
     use super::*;
     use crate::rules::{Limit, Mode};
-    use mux_machine::machine::{Command, Envelope, LogPosition, archive::EmptyArchive};
+    use mux_machine::machine::{Command, Envelope, LogPosition, model::archive::EmptyArchive};
 
     const PEER: NodePubkey = NodePubkey([2; 33]);
 

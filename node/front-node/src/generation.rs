@@ -1,7 +1,7 @@
 //! How a replica names its cluster to a proxy's fence.
 
 use http::{HeaderMap, HeaderValue};
-use mux_machine::machine::recovery::FenceToken;
+use mux_machine::machine::restore::FenceToken;
 use mux_raft_io::PeerChannel;
 use std::fmt;
 use std::sync::Arc;

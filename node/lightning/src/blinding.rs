@@ -10,7 +10,7 @@ pub(crate) use last_hop::LastHop;
 pub use payment_path::{BlindedInvoice, PaymentPath};
 
 use crate::keys::ClusterKeys;
-use mux_machine::machine::offers::OfferPayment;
+use mux_machine::machine::applications::offers::OfferPayment;
 use mux_machine::types::{PaymentHash, PaymentSecret};
 
 /// Returns what the last hop of a payment path contains, if the cluster built it for this hash and virtual scid.

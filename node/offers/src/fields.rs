@@ -3,7 +3,7 @@
 use bitcoin::bech32::{ByteIterExt as _, Fe32};
 use bitcoin::constants::ChainHash;
 use bitcoin::hashes::{Hash as _, sha256};
-use mux_machine::machine::offers::OfferId;
+use mux_machine::machine::applications::offers::OfferId;
 use muxd_lightning::keys::Network;
 
 pub(crate) const INVREQ_METADATA: u64 = 0;

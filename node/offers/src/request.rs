@@ -8,7 +8,7 @@ use lightning::blinded_path::payment::BlindedPayInfo;
 use lightning::offers::invoice_request::InvoiceRequest;
 use lightning::types::features::BlindedHopFeatures;
 use lightning::util::ser::Writeable as _;
-use mux_machine::machine::offers::{NOTE_BYTES_MAX, OfferId, OfferPayment};
+use mux_machine::machine::applications::offers::{NOTE_BYTES_MAX, OfferId, OfferPayment};
 use mux_machine::types::{Msat, NodePubkey};
 use muxd_lightning::blinding::{BlindedInvoice, PaymentPath, Unblinder};
 use muxd_lightning::keys::{ClusterKeys, Network};

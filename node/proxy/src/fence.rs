@@ -220,7 +220,7 @@ pub fn reset_fence(dir: &Path) -> io::Result<bool> {
 mod tests {
     use super::*;
     use crate::MemoryJournalDisk;
-    use mux_machine::machine::recovery::FenceToken;
+    use mux_machine::machine::restore::FenceToken;
 
     const OLD: Generation = Generation { seed: [1; 8], token: FenceToken { counter: 0, id: 0 } };
     const NEW: Generation = Generation { token: FenceToken { counter: 1, id: 7 }, ..OLD };

@@ -18,7 +18,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use mux_raft::clock::{Clock, OutsideTime};
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::State;
-use mux_raft::machine::clock::SMALL_ERROR_MS;
+use mux_raft::machine::cluster::clock::SMALL_ERROR_MS;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_common::time::format_ms;
 use parking_lot::Mutex;
@@ -150,8 +150,10 @@ impl FrontNodeClocks {
     }
 
     fn clocks(&self) -> Clocks {
-        let (cluster_ms, front_nodes) =
-            self.consensus.state().read(|state: &State| (state.date_ms(), state.front_nodes().count()));
+        let (cluster_ms, front_nodes) = self
+            .consensus
+            .state()
+            .read(|state: &State| (state.date_ms(), state.cluster.front_nodes().count()));
         let has_quorum = self.consensus.status().borrow().quorum;
         let (now, wall_ms, origin_ms) = (self.clock.monotonic(), self.clock.wall_ms(), self.wall_origin_ms());
         let mut known = self.known.lock();

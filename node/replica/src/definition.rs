@@ -90,7 +90,7 @@ impl Definition {
     /// Returns whether the replica has the key of this state. Otherwise a wrong MAC says nothing about a record.
     fn has_key_of(&self, state: &State) -> bool {
         let KeySource::Rotating(keyring) = &self.keys else { return true };
-        keyring.at(state).is_ok_and(|keys| keys.current.number == state.credential_key().number)
+        keyring.at(state).is_ok_and(|keys| keys.current.number == state.cluster.credential_key().number)
     }
 
     pub fn local(&self) -> &LocalDefinition {
@@ -107,7 +107,7 @@ impl Definition {
     pub fn at(&self, state: &State) -> Arc<Effective> {
         let cached = self.cache.lock().effective.clone();
         match cached {
-            Some((revision, effective)) if revision == state.definition().revision => effective,
+            Some((revision, effective)) if revision == state.cluster.definition().revision => effective,
             _ => self.refresh(state),
         }
     }
@@ -121,7 +121,7 @@ impl Definition {
         }
         let effective = Arc::new(effective);
         // The arrival of the key does not change the revision.
-        cache.effective = has_key.then(|| (state.definition().revision, Arc::clone(&effective)));
+        cache.effective = has_key.then(|| (state.cluster.definition().revision, Arc::clone(&effective)));
         effective
     }
 
@@ -129,7 +129,7 @@ impl Definition {
     pub fn sending_remedy(&self, state: &State) -> String {
         let effective = self.at(state);
         let mut withdrawn = effective.paying.iter().filter(|(_, paying)| !paying.is_on);
-        match withdrawn.find_map(|(node, _)| state.front_node(node)) {
+        match withdrawn.find_map(|(node, _)| state.cluster.front_node(node)) {
             Some(front) => format!("run `muxcli front-node sending {} on`", front.alias),
             None if self.local.has_written_blocks => {
                 "add [[paying_nodes]] to muxd.toml on every replica".into()

@@ -167,7 +167,7 @@ impl OfferMessenger {
     }
 
     fn front_nodes(&self) -> Vec<NodePubkey> {
-        self.read(|state| state.front_nodes().map(|front| front.node).collect())
+        self.read(|state| state.cluster.front_nodes().map(|front| front.node).collect())
     }
 
     /// Returns the nodes that can send. A flood of requests, which makes a path fail, does not exclude its node.
@@ -176,7 +176,7 @@ impl OfferMessenger {
     }
 
     fn alias(&self, node: &NodePubkey) -> String {
-        let alias = self.read(|state| Some(state.front_node(node)?.alias.clone()));
+        let alias = self.read(|state| Some(state.cluster.front_node(node)?.alias.clone()));
         alias.unwrap_or_else(|| node.to_string())
     }
 

@@ -2,9 +2,9 @@
 
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
+use mux_raft::machine::ArchiveUnreadable;
+use mux_raft::machine::applications::offers::OfferPayment;
 use mux_raft::machine::model::{Event, Invoice};
-use mux_raft::machine::offers::OfferPayment;
-use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{PaymentHash, Scope};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +23,9 @@ pub async fn of_events(
     consensus: &Arc<dyn Consensus>,
     blocking: &BlockingRunner,
 ) -> anyhow::Result<PaidOffers> {
-    let last = consensus.state().read(State::last_offer_event);
+    let last = consensus.state().read(|state| state.applications.last_offer_event());
     let events = events.iter().filter(|event| event.sequence <= last);
-    details(events, (scope, consensus, blocking), Invoice::offer_payment).await
+    details(events, (scope, consensus, blocking), |invoice| invoice.offer_payment.as_deref().cloned()).await
 }
 
 /// Returns the invoices that these events report as settled, and that were paid internally.
@@ -35,7 +35,7 @@ pub(crate) async fn settled_internally(
     consensus: &Arc<dyn Consensus>,
     blocking: &BlockingRunner,
 ) -> anyhow::Result<BTreeSet<PaymentHash>> {
-    let may_have_any = consensus.state().read(State::may_have_paid_internally);
+    let may_have_any = consensus.state().read(|state| state.receiving.may_have_paid_internally());
     let events = events.iter().filter(|event| may_have_any && event.state.is_decided());
     let found =
         details(events, (scope, consensus, blocking), |invoice| invoice.is_paid_internally().then_some(()));

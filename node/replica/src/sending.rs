@@ -157,7 +157,7 @@ impl Sender {
 
     /// Returns whether the configuration or the state shows that the cluster may send.
     pub fn is_in_use(&self) -> bool {
-        self.nodes().is_some() || self.read(State::has_used_sending)
+        self.nodes().is_some() || self.read(|state| state.sending.has_used_sending())
     }
 
     /// Returns whether a restore may have lost payments that the original cluster sent.

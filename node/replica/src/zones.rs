@@ -40,7 +40,8 @@ impl Zones {
     /// Returns the members' zones. A reported zone takes precedence over a configured one.
     pub fn of_members(&self, raft: &RaftStatus, state: &State) -> ZonesById {
         // A replica inherits the configured zone of the replica that it replaced.
-        let (replaced, defined) = (state.successors(), definition::zones(&self.configured, state));
+        let (replaced, defined) =
+            (state.cluster.members.successors(), definition::zones(&self.configured, state));
         let configured = |id: &ReplicaId| defined.get(replaced.get(id).unwrap_or(id)).cloned();
         let configured = raft.members.keys().filter_map(|id| Some((*id, configured(id)?)));
         configured.chain(self.learned(raft)).filter(|(_, zone)| !zone.is_empty()).collect()

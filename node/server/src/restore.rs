@@ -195,7 +195,7 @@ impl RestoreRequest<'_> {
             definition: &sources.definition(&state),
             divergence,
         };
-        Ok(RestoreReport { text: report.text(&payments), has_gaps: !state.restore_gaps().is_empty() })
+        Ok(RestoreReport { text: report.text(&payments), has_gaps: !state.restore.restore_gaps().is_empty() })
     }
 }
 

@@ -37,11 +37,12 @@ fn first_segments(text: &str) -> Vec<&str> {
     if found.is_empty() { vec![first_word(text)] } else { found }
 }
 
-/// Returns the top-level modules of a crate, each with those that it uses outside its tests.
-fn imports(root: &Path) -> Graph {
+/// Returns the modules in a directory, each with those that it uses outside its tests. `prefix` is the path of their parent.
+fn imports(root: &Path, prefix: &str) -> Graph {
     let mut graph = Graph::new();
     // An item that the crate re-exports depends on its module.
-    for export in fs::read_to_string(root.join("lib.rs")).unwrap().split("pub use ").skip(1) {
+    let parent = if prefix == "crate::" { root.join("lib.rs") } else { root.with_extension("rs") };
+    for export in fs::read_to_string(parent).unwrap().split("pub use ").skip(1) {
         let Some((module, items)) = export.split(';').next().unwrap().split_once("::") else { continue };
         let items = first_segments(items).into_iter().filter(|item| !item.is_empty() && *item != module);
         graph.extend(items.map(|item| (item.to_owned(), [module.to_owned()].into())));
@@ -54,9 +55,9 @@ fn imports(root: &Path) -> Graph {
         let source = fs::read_to_string(&path).unwrap();
         let lines = source.split("mod tests {").next().unwrap().lines();
         let code: String = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
-        let code = code.replace(&"super::".repeat(file.split('/').count()), "crate::");
+        let code = code.replace(&"super::".repeat(file.split('/').count()), prefix);
         let used =
-            code.split("crate::").skip(1).flat_map(first_segments).filter(|used| *used != first_word(file));
+            code.split(prefix).skip(1).flat_map(first_segments).filter(|used| *used != first_word(file));
         graph.entry(first_word(file).to_owned()).or_default().extend(used.map(str::to_owned));
     }
     graph
@@ -75,13 +76,39 @@ fn reachable<'a>(graph: &'a Graph, from: &str) -> BTreeSet<&'a str> {
 #[test]
 fn no_crate_has_a_cycle_between_its_top_level_modules() {
     assert_eq!(first_segments("{a::{b, c}, d}; e, f"), ["a", "d"]);
-    assert!(reachable(&imports(&repository().join("raft/src")), "replica").contains("codec_error"));
+    assert!(
+        reachable(&imports(&repository().join("raft/src"), "crate::"), "replica").contains("codec_error")
+    );
     for member in read_toml("Cargo.toml")["workspace"]["members"].as_array().unwrap() {
-        let graph = imports(&repository().join(member.as_str().unwrap()).join("src"));
+        let graph = imports(&repository().join(member.as_str().unwrap()).join("src"), "crate::");
         let cyclic: Vec<_> =
             graph.keys().filter(|module| reachable(&graph, module).contains(module.as_str())).collect();
         assert!(cyclic.is_empty(), "these modules of {member} depend on each other: {cyclic:?}");
     }
+}
+
+/// Asserts that the directory has exactly these modules, and that each uses only earlier ones.
+fn assert_layers(dir: &str, prefix: &str, order: &[&str]) {
+    let graph = imports(&repository().join(dir), prefix);
+    let modules = graph.keys().filter(|name| repository().join(format!("{dir}/{name}.rs")).exists());
+    assert_eq!(BTreeSet::from_iter(modules.map(String::as_str)), BTreeSet::from_iter(order.iter().copied()));
+    assert!(
+        reachable(&graph, order[order.len() - 1]).contains(order[0]),
+        "the imports of {dir} were not read"
+    );
+    for (at, module) in order.iter().enumerate() {
+        let upwards =
+            Vec::from_iter(order[at..].iter().filter(|later| reachable(&graph, module).contains(**later)));
+        assert!(upwards.is_empty(), "{dir}/{module} must not use {upwards:?}");
+    }
+}
+
+#[test]
+fn no_topic_of_the_state_machine_uses_a_later_one_or_the_whole_state() {
+    let topics = ["cluster", "applications", "restore", "receiving", "sending", "books"];
+    let order =
+        [&["level", "model"][..], &topics, &["command", "state", "stored", "spanning", "apply"]].concat();
+    assert_layers("raft/machine/src/machine", "crate::machine::", &order);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 use super::missing;
-use crate::machine::archive::{ArchiveTip, ArchiveUnreadable};
+use crate::machine::model::archive::{ArchiveTip, ArchiveUnreadable};
 
 /// The bounds of an archive, including the gap of records that it never received.
 ///

@@ -32,13 +32,12 @@ use super::keys::{internal_payment_key, page_key, payment_key, scoped_payment_ke
 use super::records::{ALL_RECORDS, events_in, into_invoice, into_page, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveSpace, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::{
+use crate::machine::books::ledger::LedgerPage;
+use crate::machine::model::Event;
+use crate::machine::model::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
-use crate::machine::extension::RecordExtension;
-use crate::machine::ledger::LedgerPage;
-use crate::machine::model::Event;
-use crate::machine::parts::Part;
+use crate::machine::model::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use error::StoreError;
@@ -323,12 +322,12 @@ impl ArchiveLookup for DiskArchive {
         Ok((record, hash_after))
     }
 
-    fn extension(&self, number: u64) -> Result<RecordExtension, ArchiveUnreadable> {
+    fn has_extension(&self, number: u64) -> Result<bool, ArchiveUnreadable> {
         if let Some(record) = self.queue()?.waiting.get(number) {
-            return record.extension();
+            return Ok(record.has_extension());
         }
         let stored = self.read(|reader| reader.record(number))?;
-        stored.map(|stored| stored.extension).ok_or_else(|| missing(number))
+        stored.map(|stored| stored.has_extension).ok_or_else(|| missing(number))
     }
 }
 

@@ -3,8 +3,8 @@
 use super::state_cell::StateCell;
 use super::{InvoiceOrder, InvoicePage, ScopedCell};
 use crate::machine::ScopedState;
-use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchiveUnreadable};
 use crate::machine::model::Event;
+use crate::machine::model::archive::{ArchiveRecord, ArchiveTip, ArchiveUnreadable};
 use crate::types::Scope;
 
 /// The number of an application's event records that are read at once. Each has from 1 to 256 events.
@@ -60,7 +60,7 @@ impl ScopedCell<'_> {
         self.read(|state| {
             state.are_events_in_memory(after).then(|| {
                 let events = state.events_after(after).take(limit).cloned().collect();
-                EventPage::new(state, events, (after, state.unscoped().event_sequence()), limit)
+                EventPage::new(state, events, (after, state.unscoped().receiving.event_sequence()), limit)
             })
         })
     }
@@ -75,7 +75,7 @@ impl ScopedCell<'_> {
         }
         let (recent, latest, tip) = self.read(|state| {
             let recent: Vec<Event> = state.events_after(after).take(limit).cloned().collect();
-            (recent, state.unscoped().event_sequence(), *state.unscoped().archive_tip())
+            (recent, state.unscoped().receiving.event_sequence(), *state.unscoped().books.archive_tip())
         });
         let mut events = self.archived_events(&tip, after, limit)?;
         events.extend(recent);

@@ -1,5 +1,5 @@
-use crate::machine::archive::ArchiveRecord;
 use crate::machine::model::InvoiceState;
+use crate::machine::model::archive::ArchiveRecord;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use sha2::{Digest as _, Sha256};

@@ -1,9 +1,9 @@
 //! Queries for the ledger, whose latest rows are in memory and the others in the archive's pages.
 
 use super::{Archive, ScopedCell};
-use crate::machine::archive::ArchiveUnreadable;
-use crate::machine::clock::Calendar;
-use crate::machine::ledger::{LedgerPage, LedgerRow, ROWS_PER_PAGE, Sums, Totals};
+use crate::machine::books::ledger::{LedgerPage, LedgerRow, ROWS_PER_PAGE, Sums, Totals};
+use crate::machine::cluster::clock::Calendar;
+use crate::machine::model::archive::ArchiveUnreadable;
 use crate::types::{LogTimeMs, PaymentHash, Scope};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -43,7 +43,7 @@ impl<'a> ScopedCell<'a> {
                 },
                 loose: ledger.loose_rows().filter(|row| scope.includes(row.owner)).copied().collect(),
                 paid_by_others: ledger.paid_by_others().clone(),
-                calendar: state.calendar().clone(),
+                calendar: state.cluster.calendar().clone(),
                 date_ms: state.date_ms(),
             })
         })?;

@@ -3,13 +3,12 @@ use super::keys::{internal_payment_key, payment_key, scoped_payment_key};
 use super::records::{RecordMap, events_in, into_page, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::{
+use crate::machine::books::ledger::LedgerPage;
+use crate::machine::model::Event;
+use crate::machine::model::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
-use crate::machine::extension::RecordExtension;
-use crate::machine::ledger::LedgerPage;
-use crate::machine::model::Event;
-use crate::machine::parts::Part;
+use crate::machine::model::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use parking_lot::RwLock;
@@ -146,8 +145,13 @@ impl ArchiveLookup for MemoryArchive {
         Ok((record.record.clone(), record.hash_after))
     }
 
-    fn extension(&self, number: u64) -> Result<RecordExtension, ArchiveUnreadable> {
-        self.inner.read().records.get(number).ok_or_else(|| missing(number))?.extension()
+    fn has_extension(&self, number: u64) -> Result<bool, ArchiveUnreadable> {
+        self.inner
+            .read()
+            .records
+            .get(number)
+            .map(|record| record.has_extension())
+            .ok_or_else(|| missing(number))
     }
 }
 

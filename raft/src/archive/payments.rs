@@ -4,7 +4,7 @@ use super::records::payment_in;
 use super::state_cell::StateCell;
 use super::{InvoiceOrder, InvoicePage, ScopedCell};
 use crate::machine::State;
-use crate::machine::archive::{ArchiveTip, ArchiveUnreadable};
+use crate::machine::model::archive::{ArchiveTip, ArchiveUnreadable};
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{PaymentHash, Scope};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ impl StateCell {
     /// Fails if the archive cannot be read.
     pub fn find_payment(&self, hash: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         self.find_with(
-            |state| state.payment_in_flight(hash).cloned(),
+            |state| state.sending.payment_in_flight(hash).cloned(),
             |tip| self.archive().payment(tip, hash),
         )
     }
@@ -30,11 +30,11 @@ impl StateCell {
         &self,
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        if !self.read(State::may_have_paid_internally) {
+        if !self.read(|state| state.receiving.may_have_paid_internally()) {
             return Ok(None);
         }
         self.find_with(
-            |state| state.internal_payment(hash).cloned(),
+            |state| state.sending.internal_payment(hash).cloned(),
             |tip| self.archive().internal_payment(tip, hash),
         )
     }
@@ -45,13 +45,13 @@ impl StateCell {
         in_archive: impl Fn(&ArchiveTip) -> Result<Option<OutgoingPayment>, ArchiveUnreadable>,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         loop {
-            let (found, tip) = self.read(|state| (in_memory(state), *state.archive_tip()));
+            let (found, tip) = self.read(|state| (in_memory(state), *state.books.archive_tip()));
             if found.is_some() {
                 return Ok(found);
             }
             let archived = in_archive(&tip)?;
             // Pruning moves a paid hash to a new record, which is beyond the tip that was read.
-            if archived.is_some() || self.read(|state| state.archive_tip().first) == tip.first {
+            if archived.is_some() || self.read(|state| state.books.archive_tip().first) == tip.first {
                 return Ok(archived);
             }
         }
@@ -116,7 +116,7 @@ impl ScopedCell<'_> {
 
     fn owned_payment(&self, hash: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         let Scope::Application(owner) = self.scope else { return Ok(None) };
-        let tip = self.cell.read(|state| *state.archive_tip());
+        let tip = self.cell.read(|state| *state.books.archive_tip());
         self.cell.archive().owned_payment(&tip, owner, hash)
     }
 
@@ -134,7 +134,7 @@ impl ScopedCell<'_> {
             let numbers = *numbers.start()..=state.unscoped().payment_sequence().min(*numbers.end());
             let in_range = state.payments_in_flight().filter(|payment| numbers.contains(&payment.index));
             let in_flight: Vec<_> = in_range.map(|payment| (payment.index, payment.clone())).collect();
-            (numbers, state.unscoped().archive_tip().first, in_flight)
+            (numbers, state.unscoped().books.archive_tip().first, in_flight)
         });
         if numbers.is_empty() {
             return Ok(Vec::new());

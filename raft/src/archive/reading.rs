@@ -3,10 +3,10 @@
 use super::records::into_invoice;
 use super::state_cell::StateCell;
 use super::{InvoiceOrder, ScopedCell};
-use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
+use crate::machine::model::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
+use crate::machine::model::parts::Part;
 use crate::machine::model::{Htlc, Invoice, InvoiceState};
-use crate::machine::parts::Part;
-use crate::machine::receipt::Receipt;
+use crate::machine::restore::receipt::Receipt;
 use crate::machine::{ScopedState, State};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, PaymentHash, Scope};
 
@@ -26,11 +26,11 @@ pub struct FoundInvoice {
 impl FoundInvoice {
     fn in_memory(state: &State, invoice: &Invoice) -> Self {
         let keys = invoice.set.iter().flat_map(|set| &set.parts);
-        let htlcs = keys.filter_map(|key| state.htlc(key)).cloned().collect();
+        let htlcs = keys.filter_map(|key| state.receiving.htlc(key)).cloned().collect();
         let accepted = invoice.state == InvoiceState::Accepted;
         let settle_deadline_height =
-            if accepted { state.settle_deadline_height(&invoice.hash) } else { None };
-        let settle_deadline_ms = if accepted { state.settle_deadline_ms(&invoice.hash) } else { None };
+            if accepted { state.sets().settle_deadline_height(&invoice.hash) } else { None };
+        let settle_deadline_ms = if accepted { state.sets().settle_deadline_ms(&invoice.hash) } else { None };
         Self { invoice: invoice.clone(), htlcs, settle_deadline_height, settle_deadline_ms }
     }
 
@@ -65,7 +65,7 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_invoice(&self, hash: &PaymentHash) -> Result<Option<FoundInvoice>, ArchiveUnreadable> {
-        if self.read(|state| state.is_deleted(hash)) {
+        if self.read(|state| state.receiving.is_deleted(hash)) {
             Ok(None)
         } else {
             self.find_invoice_even_if_deleted(hash)
@@ -81,7 +81,10 @@ impl StateCell {
         hash: &PaymentHash,
     ) -> Result<Option<FoundInvoice>, ArchiveUnreadable> {
         let (found, tip) = self.read(|state| {
-            (state.invoice(hash).map(|invoice| FoundInvoice::in_memory(state, invoice)), *state.archive_tip())
+            (
+                state.receiving.invoice(hash).map(|invoice| FoundInvoice::in_memory(state, invoice)),
+                *state.books.archive_tip(),
+            )
         });
         if found.is_some() {
             return Ok(found);
@@ -93,14 +96,15 @@ impl StateCell {
     /// Returns an invoice if it is in memory and no application deleted it. Never blocks on disk I/O.
     pub fn invoice_in_memory(&self, hash: &PaymentHash) -> Option<FoundInvoice> {
         self.read(|state| {
-            let invoice = state.invoice(hash).filter(|_| !state.is_deleted(hash))?;
+            let invoice = state.receiving.invoice(hash).filter(|_| !state.receiving.is_deleted(hash))?;
             Some(FoundInvoice::in_memory(state, invoice))
         })
     }
 
     /// Returns an invoice if it is in memory or was archived very recently. Never blocks on disk I/O.
     pub fn recent_invoice(&self, hash: &PaymentHash) -> Option<Invoice> {
-        let (found, tip) = self.read(|state| (state.invoice(hash).cloned(), *state.archive_tip()));
+        let (found, tip) =
+            self.read(|state| (state.receiving.invoice(hash).cloned(), *state.books.archive_tip()));
         found.or_else(|| Some(self.archive().recent_invoice(&tip, hash)?.invoice))
     }
 
@@ -109,8 +113,8 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_parts(&self, invoice: &Invoice) -> Result<Vec<Part>, ArchiveUnreadable> {
-        let (found, tip) =
-            self.read(|state| (state.parts_of_invoice(invoice).to_vec(), *state.archive_tip()));
+        let (found, tip) = self
+            .read(|state| (state.receiving.parts_of_invoice(invoice).to_vec(), *state.books.archive_tip()));
         if found.is_empty() && invoice.attempt > 0 {
             // Retention may have moved the record beyond the tip.
             self.archive().parts(&ArchiveTip { next: u64::MAX, ..tip }, invoice.add_index)
@@ -124,7 +128,8 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_receipt(&self, hash: &PaymentHash) -> Result<Option<Receipt>, ArchiveUnreadable> {
-        let (found, head, tip) = self.read(|state| (state.receipt(hash), state.head(), *state.archive_tip()));
+        let (found, head, tip) =
+            self.read(|state| (state.receipt(hash), state.head(), *state.books.archive_tip()));
         if found.is_some() {
             return Ok(found);
         }
@@ -138,7 +143,8 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_htlc(&self, key: &CircuitKey) -> Result<Option<Htlc>, ArchiveUnreadable> {
-        let (found, tip) = self.read(|state| (state.htlc(key).cloned(), *state.archive_tip()));
+        let (found, tip) =
+            self.read(|state| (state.receiving.htlc(key).cloned(), *state.books.archive_tip()));
         if found.is_some() {
             return Ok(found);
         }
@@ -167,7 +173,7 @@ impl ScopedCell<'_> {
             let Some(last) = found.last().map(|found| number_of(&found.invoice, page.order)) else {
                 return Ok(found);
             };
-            self.cell.read(|state| found.retain(|found| !state.is_deleted(&found.invoice.hash)));
+            self.cell.read(|state| found.retain(|found| !state.receiving.is_deleted(&found.invoice.hash)));
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -182,7 +188,11 @@ impl ScopedCell<'_> {
     fn list_all(&self, page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
         let (mut found, tip, last_numbers) = self.read(|state| {
             let all = state.unscoped();
-            (in_memory(state, page), *all.archive_tip(), all.keep_finished_ms().map(|_| all.last_numbers()))
+            (
+                in_memory(state, page),
+                *all.books.archive_tip(),
+                all.books.keep_finished_ms().map(|_| all.receiving.last_numbers()),
+            )
         });
         let mut extend = |order| -> Result<(), ArchiveUnreadable> {
             let page = InvoicePage { order, ..page };

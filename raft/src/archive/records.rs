@@ -1,9 +1,9 @@
 use super::keys::{OwnedKeys, page_key};
 use super::{InvoiceOrder, RecordKeys};
-use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord};
-use crate::machine::ledger::LedgerPage;
+use crate::machine::books::ledger::LedgerPage;
 use crate::machine::model::Event;
-use crate::machine::parts::Part;
+use crate::machine::model::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord};
+use crate::machine::model::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash, Scope};
 use std::collections::{BTreeMap, BTreeSet};

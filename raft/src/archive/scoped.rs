@@ -3,9 +3,9 @@
 use super::FoundInvoice;
 use super::state_cell::StateCell;
 use crate::machine::ScopedState;
-use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::model::Invoice;
-use crate::machine::parts::Part;
+use crate::machine::model::archive::ArchiveUnreadable;
+use crate::machine::model::parts::Part;
 use crate::types::{PaymentHash, Scope};
 
 /// The records of a [`StateCell`] that are in a scope. In [`Scope::Cluster`], each query equals that of the cell.
@@ -47,7 +47,8 @@ impl<'a> ScopedCell<'a> {
     #[must_use]
     pub fn own(&self, hash: &PaymentHash, found: Option<FoundInvoice>) -> Option<FoundInvoice> {
         found.filter(|found| self.scope.includes(found.invoice.owner())).or_else(|| {
-            let invoice = self.cell.read(|state| state.displaced_invoice(self.scope, hash).cloned())?;
+            let invoice =
+                self.cell.read(|state| state.receiving.displaced_invoice(self.scope, hash).cloned())?;
             Some(FoundInvoice {
                 invoice,
                 htlcs: Vec::new(),

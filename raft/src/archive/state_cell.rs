@@ -3,7 +3,7 @@
 use super::recent_hashes::RecentHashes;
 use super::{Archive, MemoryArchive};
 use crate::machine::State;
-use crate::machine::credential_key::KeyPhase;
+use crate::machine::cluster::credential_key::KeyPhase;
 use crate::suspension::Suspension;
 use crate::types::LogIndex;
 use parking_lot::{Mutex, RwLock};
@@ -37,7 +37,7 @@ impl StateCell {
     pub fn new(state: State, archive: Arc<dyn Archive>) -> Self {
         let (applied, _) = watch::channel(state.applied().index);
         Self {
-            credential_key: RwLock::new(state.credential_key()),
+            credential_key: RwLock::new(state.cluster.credential_key()),
             state: RwLock::new(state),
             archive,
             applied,
@@ -125,7 +125,7 @@ impl StateCell {
         let (result, index) = {
             let mut state = self.state.write();
             let result = writer(&mut state);
-            *self.credential_key.write() = state.credential_key();
+            *self.credential_key.write() = state.cluster.credential_key();
             (result, state.applied().index)
         };
         self.applied.send_replace(index);

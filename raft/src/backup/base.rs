@@ -4,8 +4,8 @@
 
 use super::writer::{BackupFrames, encode};
 use crate::machine::ArchiveUnreadable;
-use crate::machine::history::Head;
-use crate::machine::receipt::RecordOrigin;
+use crate::machine::restore::history::Head;
+use crate::machine::restore::history::RecordOrigin;
 use crate::types::LogTimeMs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

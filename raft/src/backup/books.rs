@@ -5,10 +5,11 @@ use super::replay::{LogReplay, ReplayLimit};
 use super::restore::RestoreError;
 use super::scratch::{Map, ScratchDatabase};
 use crate::machine::State;
-use crate::machine::clock::Calendar;
+use crate::machine::cluster::clock::Calendar;
 use crate::machine::model::{Invoice, InvoiceState};
-use crate::machine::receipt::{ClusterRecord, JournalRecord, Receipt, RecordOrigin};
-use crate::machine::recovery::{PendingHtlc, RestoreGap, Takeover};
+use crate::machine::restore::history::RecordOrigin;
+use crate::machine::restore::receipt::{ClusterRecord, JournalRecord, Receipt};
+use crate::machine::restore::{PendingHtlc, RestoreGap, Takeover};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -66,26 +67,26 @@ impl RecoveredBooks {
     #[must_use]
     pub fn after(replay: LogReplay, backup: &State) -> Self {
         let ClusterRecord { origin, front_nodes, .. } = backup.cluster_record();
-        let last_sequence = backup.event_sequence().max(backup.payment_sequence());
+        let last_sequence = backup.receiving.event_sequence().max(backup.payment_sequence());
         Self {
             scratch: replay.scratch,
             takeover: None,
             is_cluster_running: false,
-            may_lack_internal: backup.may_have_paid_internally(),
+            may_lack_internal: backup.receiving.may_have_paid_internally(),
             backup: origin,
             front_nodes,
             cursors: BTreeMap::new(),
             gaps: Vec::new(),
             conflicts: BTreeSet::new(),
             latest_ms: origin.time_ms,
-            highest_number: backup.last_numbers().into_iter().fold(last_sequence, u64::max),
+            highest_number: backup.receiving.last_numbers().into_iter().fold(last_sequence, u64::max),
             highest_settle_index: 0,
             follows_gaps: false,
             branches: Branches::default(),
             unexplained: BTreeMap::new(),
             follows_voiding: false,
-            backup_calendar: backup.calendar().clone(),
-            calendar: (origin, backup.calendar().clone()),
+            backup_calendar: backup.cluster.calendar().clone(),
+            calendar: (origin, backup.cluster.calendar().clone()),
         }
     }
 

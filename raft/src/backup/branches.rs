@@ -4,7 +4,7 @@
 
 use crate::log_chunk::LogChunk;
 use crate::machine::State;
-use crate::machine::history::Head;
+use crate::machine::restore::history::Head;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogIndex, LogTimeMs};
 
@@ -33,7 +33,7 @@ pub struct CopyScan {
 impl Branches {
     /// Adds the head of a sealed record.
     pub fn add_head(&mut self, state: &State, head: &Head) {
-        if head.origin.generation == state.generation() {
+        if head.origin.generation == state.restore.generation() {
             self.has_fork |= state.has_diverged_from(head);
             if head.origin.time_ms < state.time_ms() && !state.has_reached(head) {
                 self.note_abandoned(head.origin.time_ms);
@@ -50,7 +50,7 @@ impl Branches {
         (chunk, time_ms): (&LogChunk, LogTimeMs),
     ) {
         self.add_head(state, &chunk.head(time_ms));
-        if chunk.generation != state.generation() {
+        if chunk.generation != state.restore.generation() {
             return;
         }
         let (end_index, end_ms) = scan.end;

@@ -1,5 +1,5 @@
-use crate::machine::archive::ArchiveTip;
 use crate::machine::model::InvoiceState;
+use crate::machine::model::archive::ArchiveTip;
 use crate::machine::{LogPosition, State};
 use crate::types::{BackupKey, LogTimeMs, ReplicaId};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
@@ -82,8 +82,11 @@ pub struct BackupOutline {
 
 impl BackupOutline {
     pub(super) fn of(header: BackupHeader, state: &State) -> Self {
-        let unresolved_htlcs =
-            state.front_nodes().map(|front| state.unresolved_htlcs(&front.node).count()).sum();
+        let unresolved_htlcs = state
+            .cluster
+            .front_nodes()
+            .map(|front| state.receiving.unresolved_htlcs(&front.node).count())
+            .sum();
         Self { header, invoices: state.invoice_counts(), unresolved_htlcs }
     }
 }

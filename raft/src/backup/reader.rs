@@ -2,7 +2,7 @@ use super::format::{
     BackupHeader, BackupOutline, Cipher, END, EndFrame, FRAME_HEAD_BYTES, HEADER, MAGIC, PAYLOAD_BYTES_MAX,
     RECORDS, RecordsFrame, SEALED_MAGIC, STATE,
 };
-use crate::machine::archive::{ArchiveRecord, ArchiveUnreadable, NewRecord, roll};
+use crate::machine::model::archive::{ArchiveRecord, ArchiveUnreadable, NewRecord, roll};
 use crate::machine::{SnapshotError, State};
 use crate::types::BackupKey;
 use serde::de::DeserializeOwned;
@@ -180,7 +180,7 @@ impl<R: Read> BackupReader<'_, R> {
         }
         let state = State::decode_snapshot(&state)
             .map_err(|source| BackupError::State { path: self.path.to_path_buf(), source })?;
-        if state.applied() != header.at || state.archive_tip() != &header.archive {
+        if state.applied() != header.at || state.books.archive_tip() != &header.archive {
             return Err(self.damaged("the state does not match the header"));
         }
         Ok((BackupOutline::of(header, &state), Some(state)))

@@ -7,9 +7,10 @@ use super::restore::{RestoreError, failed, void_open};
 use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
 use crate::machine::model::{Event, EventKind, Invoice, InvoiceState, InvoiceTerms};
-use crate::machine::receipt::{Receipt, RecordOrigin};
-use crate::machine::recovery::MAY_LACK_INTERNAL;
-use crate::machine::recovery::{InvoiceNumbers, NUMBERS_PER_MS, RestoreGap, RestoreMark};
+use crate::machine::restore::MAY_LACK_INTERNAL;
+use crate::machine::restore::history::RecordOrigin;
+use crate::machine::restore::receipt::Receipt;
+use crate::machine::restore::{InvoiceNumbers, NUMBERS_PER_MS, RestoreGap, RestoreMark};
 use crate::machine::{NewRecord, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{ApplicationId, LogTimeMs, Msat, PaymentHash};
@@ -60,7 +61,7 @@ impl RecoveredBooks {
     ) -> Result<RecoveryReport, RestoreError> {
         // The caller took the present and the gaps from clocks, without the corrections that followed the backup.
         let calendar = self.calendar().clone();
-        let corrected_ms = calendar.offset_ms().saturating_sub(state.calendar().offset_ms());
+        let corrected_ms = calendar.offset_ms().saturating_sub(state.cluster.calendar().offset_ms());
         let now_ms = now_ms.saturating_add(corrected_ms);
         for gap in &mut self.gaps {
             gap.to_ms = gap.to_ms.saturating_add(corrected_ms).min(now_ms).max(gap.to_ms);
@@ -72,8 +73,8 @@ impl RecoveredBooks {
         let scratch = &self.scratch;
         let mut installer = Installer {
             backup: self.backup,
-            backup_numbers: state.last_numbers(),
-            backup_event: state.event_sequence(),
+            backup_numbers: state.receiving.last_numbers(),
+            backup_event: state.receiving.event_sequence(),
             last_numbers: [base; 3],
             unannounced: Vec::new(),
             report: RecoveryReport { conflicts: std::mem::take(&mut self.conflicts), ..Default::default() },
@@ -99,15 +100,19 @@ impl RecoveredBooks {
         scratch.for_each(EVENTS, |(event, owner)| append(archive, state.install_event(event, owner)))?;
         let key_epoch = NonZeroU8::new(rng.random::<u8>() & !InvoiceTerms::OWNED).unwrap_or(NonZeroU8::MIN);
         let mark = RestoreMark { key_epoch, prefix: rng.random() };
-        state.begin_generation((base, mark), last_numbers, backup_event, self.start_time_ms(now_ms));
+        state.begin_generation(base, mark, last_numbers, backup_event, self.start_time_ms(now_ms));
         for (hash, outcome, kind, owner) in unannounced {
             report.announced_again.insert(hash);
             append(archive, state.announce(hash, outcome, kind, owner))?;
         }
-        let settling = state.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
-        report.announced_again.extend(settling.map(|invoice| invoice.hash).chain(state.promised_invoices()));
-        let settled_since =
-            self.highest_settle_index.saturating_sub(state.unraised_settle_index(backup_numbers[2]));
+        let settling =
+            state.receiving.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
+        report
+            .announced_again
+            .extend(settling.map(|invoice| invoice.hash).chain(state.receiving.promised_invoices()));
+        let settled_since = self
+            .highest_settle_index
+            .saturating_sub(state.receiving.unraised_settle_index(backup_numbers[2]));
         let known = from_receipts.saturating_add(report.announced_again.len() as u64);
         // The gaps end by the clock. Records from the future must not make them look old to the rules for recent gaps.
         let ahead_ms = self.latest_ms.saturating_sub(now_ms);
@@ -115,14 +120,14 @@ impl RecoveredBooks {
             gap.to_ms = gap.to_ms.saturating_add(ahead_ms).min(self.latest_ms).max(gap.to_ms);
         }
         let missing = settled_since.saturating_sub(known);
-        state.expect_late_payments(if awaits_journal { missing } else { 0 });
+        state.restore.expect_late_payments(if awaits_journal { missing } else { 0 });
         self.infer_gaps(missing, awaits_journal, now_ms);
-        state.set_gaps(self.gaps, self.cursors);
+        state.restore.set_gaps(self.gaps, self.cursors);
         self.unexplained.iter().for_each(|(node, htlcs)| state.note_unexplained(*node, htlcs));
         state.repeat_corrections(&calendar);
         state.date_undetermined_invoices(self.latest_ms);
         if void {
-            state.refuse_earlier_invoices();
+            state.restore.refuse_earlier_invoices();
         }
         // A journal that turns up may show that an open invoice was paid, and its application may know that.
         if void && !awaits_journal {
@@ -246,10 +251,10 @@ impl Installer<'_> {
     }
 
     fn find(&self, hash: &PaymentHash) -> Result<Option<Invoice>, RestoreError> {
-        if let Some(invoice) = self.state.invoice(hash) {
+        if let Some(invoice) = self.state.receiving.invoice(hash) {
             return Ok(Some(invoice.clone()));
         }
-        Ok(self.archive.invoice(self.state.archive_tip(), hash).map_err(failed)?.map(|one| one.invoice))
+        Ok(self.archive.invoice(self.state.books.archive_tip(), hash).map_err(failed)?.map(|one| one.invoice))
     }
 
     fn list_replayed(

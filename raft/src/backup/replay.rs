@@ -8,7 +8,7 @@ use super::restore::RestoreError;
 use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
 use crate::log_chunk::{CopiedEntry, LogChunk};
-use crate::machine::definition::DefinitionCommand;
+use crate::machine::cluster::definition::DefinitionCommand;
 use crate::machine::model::EventKind;
 use crate::machine::sending::SendingCommand;
 use crate::machine::{Command, State};
@@ -62,7 +62,7 @@ impl LogReplay {
         let scratch = ScratchDatabase::create(dir)?;
         Ok(Self {
             scratch,
-            generation: backup.generation(),
+            generation: backup.restore.generation(),
             limit,
             last_copied: 0,
             fork: None,
@@ -176,7 +176,7 @@ impl LogReplay {
                 return Err(diverged(format!("the state hash after entry {end} differs from the cluster's")));
             }
             if let Some(digest) = self.scratch.get::<[u8; 32]>(DEFINITIONS, &definition_key(end, &hash))? {
-                if digest != state.definition().digest() {
+                if digest != state.cluster.definition().digest() {
                     return Err(RestoreError::Refused(format!(
                         "the backup was edited: at entry {end}, it leads to other front nodes, rights to pay or webhook \
                          networks than the cluster had. Find out who can write to your backups, and restore another one. If you \
@@ -199,7 +199,7 @@ impl LogReplay {
         if planted(Mutant::RestoreSkipsLog) {
             last = self.last_copied.saturating_sub(20);
         }
-        let is_late = |time_ms: LogTimeMs| state.calendar().date(time_ms) > self.limit.date_ms;
+        let is_late = |time_ms: LogTimeMs| state.cluster.calendar().date(time_ms) > self.limit.date_ms;
         for index in state.applied().index.saturating_add(1)..=last {
             let Some(entry) = self.entry(index)? else { break };
             if self.limit.date_ms < u64::MAX
@@ -223,7 +223,7 @@ fn definition_key(index: LogIndex, state_hash: &[u8; 32]) -> Vec<u8> {
 mod tests {
     use super::*;
     use crate::archive::MemoryArchive;
-    use crate::machine::definition::{DefinitionRecords, Signed};
+    use crate::machine::cluster::definition::{DefinitionRecords, Signed};
     use crate::machine::sending::{AttemptRequest, AttemptTag, Failure, FailureReason, Outcome};
     use crate::machine::{Envelope, LogPosition};
     use crate::types::PaymentHash;
@@ -237,7 +237,8 @@ mod tests {
             for entry in &entries {
                 state.apply(entry.at, None, &MemoryArchive::default()).unwrap();
             }
-            let (state_hash, definition) = (Some(state.chain_hash()), Some(state.definition().digest()));
+            let (state_hash, definition) =
+                (Some(state.chain_hash()), Some(state.cluster.definition().digest()));
             LogChunk { generation: 0, parent: None, entries, state_hash, definition, last_command: None }
         };
         [1, 3, 5, 7].map(chunk).into()

@@ -4,8 +4,8 @@ use crate::archive::{Archive, OpenArchive};
 use crate::codec::marks;
 use crate::latch::FatalErrorLatch;
 use crate::machine::State;
-use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::model::InvoiceState;
+use crate::machine::model::archive::ArchiveUnreadable;
 use crate::raft_types::{LogId, SnapshotMeta, StoredMembership, log_id, vote};
 use crate::replica::directory::DataDirectory;
 use crate::snapshot::{SnapshotDirectory, SnapshotFile};
@@ -129,7 +129,7 @@ pub fn restore_members(
         }
         let dirs: Vec<_> = staged.iter().map(StagingDirectory::path).collect();
         let voided = fill_archive((plan.cluster_id, dirs[0]), backup.source, storage.1, &mut state, convert)?;
-        members.iter().for_each(|member| state.reinstate_replica(member.replica));
+        members.iter().for_each(|member| state.cluster.members.reinstate_replica(member.replica));
         write_members(plan.cluster_id, (&members, &dirs), storage.0, &state).map(|()| voided)
     };
     let voided = match build() {
@@ -141,7 +141,7 @@ pub fn restore_members(
     };
     staged.into_iter().try_for_each(StagingDirectory::finish)?;
     let open = open_count(&state);
-    let in_doubt = state.restored().map_or(0, |restored| restored.asked);
+    let in_doubt = state.restore.restored().map_or(0, |restored| restored.asked);
     Ok(RestoreSummary { backup: backup.summary.clone(), in_doubt, open, voided })
 }
 
@@ -156,13 +156,13 @@ fn fill_archive(
     let directory = DataDirectory::open(dir).map_err(failed)?;
     let archive = archives.open(&directory.archive(), &cluster_id, FatalErrorLatch::new()).map_err(failed)?;
     let mut fill = || {
-        let begins = *state.archive_tip();
+        let begins = *state.books.archive_tip();
         archive.start_at(begins.first, begins.first_hash).map_err(failed)?;
         let append = |records| archive.wait_for_room().and_then(|()| archive.append(records));
         reader::read(backup, append)?;
         let voided = convert(state, &archive, dir)?;
         state.raise_to_floor();
-        let tip = state.archive_tip();
+        let tip = state.books.archive_tip();
         archive.sync(tip.next).and_then(|()| archive.check(tip)).map_err(failed)?;
         Ok(voided)
     };
@@ -239,7 +239,7 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
 pub(crate) fn void_open(state: &mut State, archive: &dyn Archive) -> Result<u64, ArchiveUnreadable> {
     let before = open_count(state);
     state.void_open();
-    while state.resting_count() > 0 {
+    while state.books.resting_count() > 0 {
         archive.wait_for_room()?;
         archive.append(state.void_resting(archive)?)?;
     }

@@ -3,8 +3,8 @@ use crate::archive::{Archive, ArchiveOpenError, DiskArchive, DiskArchives, Memor
 use crate::consensus::{Consensus as _, StateCell};
 use crate::latch::FatalErrorLatch;
 use crate::local::LocalConsensus;
-use crate::machine::archive::{ArchiveTip, NewRecord};
 use crate::machine::command::CancelScope;
+use crate::machine::model::archive::{ArchiveTip, NewRecord};
 use crate::machine::{Command, State};
 use crate::store::{OpenEngine as _, SledEngine, StoreOwner};
 use crate::testing::{add_invoice, hash, restore_alone};
@@ -205,8 +205,8 @@ fn beside(log: &LocalConsensus, archive: Arc<dyn Archive>) -> StateCell {
         let (record, hash_after) = log.state().archive().record(number).unwrap();
         NewRecord { number, bytes: postcard::to_vec(&record).unwrap(), hash_after, record }
     };
-    archive.append((0..state.archive_tip().next).map(record).collect()).unwrap();
-    archive.sync(state.archive_tip().next).unwrap();
+    archive.append((0..state.books.archive_tip().next).map(record).collect()).unwrap();
+    archive.sync(state.books.archive_tip().next).unwrap();
     StateCell::new(state, archive)
 }
 
@@ -224,7 +224,7 @@ fn forget_before(archive: &dyn Archive, tip: &ArchiveTip, first: u64) {
 /// Prunes half of the archive after `pieces` frames of a backup were produced. Returns whether the backup completed.
 fn half_of_it_is_deleted_after(pieces: usize, cell: &StateCell, dir: &Path) -> bool {
     let before = cell.read(State::clone);
-    let tip = *before.archive_tip();
+    let tip = *before.books.archive_tip();
     let mut frames = BackupFrames::of(cell, [9; 32], BackupLabel::default(), 1, TIME);
     let mut bytes: Vec<u8> = frames.by_ref().take(pieces).flat_map(Result::unwrap).collect();
     forget_before(cell.archive().as_ref(), &tip, tip.next / 2);

@@ -4,9 +4,9 @@ use super::format::{
 };
 use crate::archive::Archive;
 use crate::consensus::StateCell;
-use crate::machine::archive::{ArchiveUnreadable, roll};
-use crate::machine::history::Head;
 use crate::machine::level;
+use crate::machine::model::archive::{ArchiveUnreadable, roll};
+use crate::machine::restore::history::Head;
 use crate::types::{BackupKey, ReplicaId};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -59,7 +59,7 @@ impl BackupFrames {
             log_time_ms: state.time_ms(),
             feature_level: state.feature_level(),
             state_hash: state.chain_hash(),
-            archive: *state.archive_tip(),
+            archive: *state.books.archive_tip(),
         };
         let whole_state = Bytes::from(state.encode_snapshot());
         let body =
@@ -81,7 +81,7 @@ impl BackupFrames {
     /// Returns whether the backup may leave the replica only if it is sealed. Below feature level 15, version 0.10.0 must read it.
     #[must_use]
     pub const fn needs_seal(&self) -> bool {
-        self.outline.header.feature_level >= level::SEALED_BACKUPS
+        self.outline.header.feature_level >= level::SINCE.sealed_backups
     }
 
     /// Seals a backup of which no frame has been taken yet.

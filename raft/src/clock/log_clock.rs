@@ -1,5 +1,5 @@
 use super::OutsideTime;
-use crate::machine::clock::SMALL_ERROR_MS;
+use crate::machine::cluster::clock::SMALL_ERROR_MS;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, ReplicaId};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-use crate::machine::clock::SMALL_ERROR_MS;
+use crate::machine::cluster::clock::SMALL_ERROR_MS;
 
 /// What sources outside the replicas say about the current time: it is within these bounds, in milliseconds since the
 /// Unix epoch.

@@ -5,7 +5,7 @@ use crate::archive::Archive;
 use crate::blocking::BlockingWork;
 use crate::consensus::StateCell;
 use crate::fault;
-use crate::machine::archive::{ArchiveTip, NewRecord, roll};
+use crate::machine::model::archive::{ArchiveTip, NewRecord, roll};
 use crate::machine::{ArchiveRecord, ArchiveUnreadable};
 use crate::types::{LogIndex, ReplicaId};
 use mux_proto::mux::raft::v1 as pb;

@@ -121,7 +121,7 @@ impl StoreIdRegistry {
     /// Returns a replica's member slot (the id in its certificate). Uses the applied state, and falls back to the slot
     /// that the replica reported.
     pub(super) fn seat_of(&self, replica: ReplicaId) -> ReplicaId {
-        match self.inner.cell.read(|state| state.seat_of(replica)) {
+        match self.inner.cell.read(|state| state.cluster.members.seat_of(replica)) {
             unchanged if unchanged == replica => {
                 self.inner.seats.lock().get(&replica).copied().unwrap_or(replica)
             }
@@ -132,7 +132,7 @@ impl StoreIdRegistry {
     /// Returns the member slot of a message's sender. If the applied state does not know the sender, remembers the slot
     /// that the header claims.
     pub(super) fn seat_of_sender(&self, header: &pb::Header) -> ReplicaId {
-        let known = self.inner.cell.read(|state| state.store_of(header.source).is_some());
+        let known = self.inner.cell.read(|state| state.cluster.members.store_of(header.source).is_some());
         if header.source_seat != 0 && !known {
             let mut seats = self.inner.seats.lock();
             if seats.len() < SEATS_MAX {
@@ -144,7 +144,7 @@ impl StoreIdRegistry {
 
     /// Returns the id of the data directory that the Raft log has registered for a replica.
     fn of(&self, replica: ReplicaId) -> Option<StoreId> {
-        self.inner.cell.read(|state| state.store_of(replica))
+        self.inner.cell.read(|state| state.cluster.members.store_of(replica))
     }
 
     pub(super) fn header(&self, cluster_id: &[u8; 32], target: ReplicaId) -> pb::Header {

@@ -159,8 +159,9 @@ impl LocalReplica {
     /// Returns the configured addresses, keyed by the id of the replica that currently holds each member slot.
     pub(crate) fn configured(&self) -> BTreeMap<ReplicaId, String> {
         let places = self.initial_members.iter();
-        self.cell
-            .read(|state| places.map(|(seat, address)| (state.holder_of(*seat), address.clone())).collect())
+        self.cell.read(|state| {
+            places.map(|(seat, address)| (state.cluster.members.holder_of(*seat), address.clone())).collect()
+        })
     }
 
     /// Returns a replica's address from the Raft membership, or else from the configuration.

@@ -1,7 +1,7 @@
 //! Watches the data directory's volume, and keeps the cluster's reserve of disk space.
 //!
 //! Every replica measures its volume, and keeps its Raft log within a part of it. The leader records the headroom of a
-//! quorum in the Raft log: see [`crate::machine::disk_space`].
+//! quorum in the Raft log: see [`crate::machine::books::disk_space`].
 //!
 //! * `volume`: the pure rules, from the measured sizes to the headroom. `forecast`: the time until the disk is full.
 //! * `ballast`: the file that is deleted when the disk is full.
@@ -13,7 +13,7 @@ mod volume;
 use super::core::{LocalReplica, ReplicaCore};
 use super::peer_status::{self, PeerStatus};
 use crate::blocking::BlockingWork;
-use crate::machine::disk_space::{DiskSpaceCommand, DiskStage, Headroom};
+use crate::machine::books::disk_space::{DiskSpaceCommand, DiskStage, Headroom};
 use crate::machine::{Command, State};
 use crate::snapshot::SnapshotDirectory;
 use forecast::Forecast;
@@ -100,7 +100,8 @@ pub(super) async fn watch_volume(core: Arc<ReplicaCore>, snapshots: SnapshotDire
             Err(_) => {}
         }
         has_failed = measured.is_err();
-        let (current, first_kept) = local.cell.read(|state| (state.disk_stage(), state.archive_tip().first));
+        let (current, first_kept) =
+            local.cell.read(|state| (state.books.disk_stage(), state.books.archive_tip().first));
         metrics::gauge!("mux_disk_stage").set(f64::from(current as u8));
         if std::mem::replace(&mut stage, current) != current {
             log_stage(current);
@@ -126,7 +127,7 @@ fn measure(local: &LocalReplica, snapshots: &SnapshotDirectory) -> io::Result<Vo
         volume: Volume::of(dir)?,
         ballast_bytes: ballast::bytes(dir),
         snapshot_bytes: snapshots.latest_bytes(),
-        owed_bytes: local.cell.read(State::disk_owed_bytes),
+        owed_bytes: local.cell.read(|state| state.books.disk_owed_bytes()),
     })
 }
 
@@ -192,7 +193,7 @@ pub(super) async fn record_headroom(core: Arc<ReplicaCore>) {
             local.with_metrics(|metrics| metrics.membership_config.membership().get_joint_config().clone());
         of_quorum = volume::of_quorum(&voters, &all);
         if let Some(headroom) = of_quorum
-            && local.cell.read(|state| state.is_disk_measurement_due(headroom))
+            && local.cell.read(|state| state.books.is_disk_measurement_due(headroom))
         {
             let command = Command::DiskSpace(DiskSpaceCommand::Measured(headroom));
             let deadline = Instant::now() + local.timing.propose;

@@ -206,7 +206,7 @@ impl LeaderGateway for LeaderGatewayService {
         let node = NodePubkey::try_from(message.front_node.as_ref());
         let node = node.map_err(|error| Status::invalid_argument(error.to_string()))?;
         // Ignore unknown front nodes, whose entries would only use up memory.
-        if self.core.local.cell.read(|state| state.front_node(&node).is_some()) {
+        if self.core.local.cell.read(|state| state.cluster.front_node(&node).is_some()) {
             self.core.awaited.send_modify(|awaited| {
                 awaited.insert(node, (source, Instant::now()));
             });

@@ -349,7 +349,7 @@ impl Membership {
         while Instant::now() < deadline {
             self.leaving.heard(id);
             let (owns, applied) = self.local.cell.read(|state| {
-                (state.front_nodes().any(|front| front.assigned == Some(id)), state.applied().index)
+                (state.cluster.front_nodes().any(|front| front.assigned == Some(id)), state.applied().index)
             });
             let views = self.member_views();
             let view = views.iter().find(|view| view.id == id);
@@ -434,21 +434,20 @@ impl Membership {
 
     /// Collects the input of the membership rules on the leader.
     fn member_list(&self) -> MemberList {
-        let seats = self.local.cell.read(|state| state.seats().clone());
+        let seats = self.local.cell.read(|state| state.cluster.members.seats().clone());
         MemberList { members: self.member_views(), retired: self.retired(), seats }
     }
 
-    /// Returns the ids of removed members. The Raft log records them from level [`level::ARCHIVE`] on. Below that
+    /// Returns the ids of removed members. The Raft log records them from level [`level::SINCE.archive`] on. Below that
     /// level, an up-to-date leader assumes that any initial member missing from the membership was removed. That is
     /// wrong for a replica that is configured before it is added.
     pub(crate) fn retired(&self) -> BTreeSet<ReplicaId> {
-        let (mut retired, level, applied) = self
-            .local
-            .cell
-            .read(|state| (state.retired_replicas().clone(), state.feature_level(), state.applied()));
+        let (mut retired, level, applied) = self.local.cell.read(|state| {
+            (state.cluster.members.retired_replicas().clone(), state.feature_level(), state.applied())
+        });
         let metrics = self.local.metrics();
         let knows = self.local.status.borrow().leads && applied.term == metrics.current_term;
-        if level < level::ARCHIVE && knows {
+        if level < level::SINCE.archive && knows {
             let membership = metrics.membership_config;
             retired.extend(self.local.initial_members.keys().filter(|id| membership.get_node(id).is_none()));
         }

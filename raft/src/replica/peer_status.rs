@@ -272,8 +272,8 @@ impl ReplicaCore {
     /// Builds the status for a caller that does not know its id yet.
     pub(super) async fn status_for_seat(&self, seat: ReplicaId, store: StoreId) -> StatusResult {
         let (holder, held, applied_in) = self.local.cell.read(|state| {
-            let holder = state.holder_of(seat);
-            (holder, state.store_of(holder), state.applied().term)
+            let holder = state.cluster.members.holder_of(seat);
+            (holder, state.cluster.members.store_of(holder), state.applied().term)
         });
         let mut status = self.status_for(holder).await?;
         let remembered = status.knows_your_log || status.confirmed.is_some();
@@ -341,7 +341,12 @@ impl ReplicaCore {
             founding_order: founding.order,
             seat_taken: false,
             seat_given: 0,
-            seat_open: leads && retired && self.local.cell.read(|state| state.is_open(state.seat_of(source))),
+            seat_open: leads
+                && retired
+                && self
+                    .local
+                    .cell
+                    .read(|state| state.cluster.members.is_open(state.cluster.members.seat_of(source))),
             front_nodes_reached: Some(pb::FrontNodesReached { nodes: reached }),
             disk_headroom_bytes: headroom.map(|headroom| headroom.bytes),
             disk_reserve_bytes: headroom.map_or(0, |headroom| headroom.reserve_bytes),

@@ -7,7 +7,7 @@ use super::core::LocalReplica;
 use super::peer_status::ask;
 use crate::blocking::BlockingWork;
 use crate::machine::State;
-use crate::machine::history::Head;
+use crate::machine::restore::history::Head;
 use crate::mutant::{Mutant, planted};
 use crate::suspension::{MarkCause, SuspensionState};
 use crate::types::ReplicaId;

@@ -85,7 +85,8 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
     let known = others.fold(core.local.known_peers.feature_level_max(), u16::min);
     let early = planted(Mutant::LevelTooEarly);
     let (all, known) = if early { (true, core.local.known_peers.feature_level_max()) } else { (all, known) };
-    let known = if awaited_nodes(&core.local).is_empty() { known } else { known.min(level::HOLD_NODES - 1) };
+    let known =
+        if awaited_nodes(&core.local).is_empty() { known } else { known.min(level::SINCE.hold_nodes - 1) };
     if !all || known <= level {
         return false;
     }
@@ -129,24 +130,22 @@ fn awaited_nodes(local: &LocalReplica) -> Vec<String> {
         return Vec::new();
     };
     local.cell.read(|state| {
-        let awaited = state.active_front_nodes().filter(|front| supported.get(&front.node) != Some(&true));
-        awaited
-            .filter(|_| state.feature_level() < level::HOLD_NODES)
-            .map(|front| front.alias.clone())
-            .collect()
+        let awaited =
+            state.cluster.active_front_nodes().filter(|front| supported.get(&front.node) != Some(&true));
+        awaited.filter(|_| !state.rules.hold_nodes).map(|front| front.alias.clone()).collect()
     })
 }
 
 /// Permanently registers the store ids of this replica and the members that responded. Returns how many of them were
 /// not registered before.
 async fn enrol(proposer: &Proposer, answers: &VersionReports) -> usize {
-    if proposer.local.feature_level() < level::STORES {
+    if proposer.local.feature_level() < level::SINCE.stores {
         return 0;
     }
     let mut lacking = 0;
     let others = answers.iter().filter_map(|(id, (_, store))| store.map(|store| (*id, store)));
     for (replica, store) in others.chain([(proposer.local.id, proposer.local.peers.stores().own())]) {
-        if proposer.local.cell.read(|state| state.store_of(replica)).is_some() {
+        if proposer.local.cell.read(|state| state.cluster.members.store_of(replica)).is_some() {
             continue;
         }
         lacking += 1;
@@ -161,7 +160,7 @@ async fn enrol(proposer: &Proposer, answers: &VersionReports) -> usize {
 fn lacks_stores(local: &LocalReplica) -> bool {
     let ids: Vec<_> = local.other_members().into_iter().map(|(id, _)| id).chain([local.id]).collect();
     local.cell.read(|state| {
-        state.feature_level() >= level::STORES && ids.iter().any(|id| state.store_of(*id).is_none())
+        state.rules.stores && ids.iter().any(|id| state.cluster.members.store_of(*id).is_none())
     })
 }
 
@@ -189,7 +188,7 @@ pub(super) fn held_back_by(local: &LocalReplica, level: u16) -> String {
         }
     }
     old.append(&mut unknown);
-    if level + 1 == level::HOLD_NODES {
+    if level + 1 == level::SINCE.hold_nodes {
         let why =
             |alias| format!("front node {alias} is too old or unreachable: upgrade, start or disable it");
         old.extend(awaited_nodes(local).into_iter().map(why));

@@ -141,7 +141,7 @@ impl SnapshotFile {
     /// Fully verifies a received snapshot before it is passed to openraft. Returns its metadata and the end of the
     /// archive that it references. Blocks.
     pub(crate) fn verify(&self, cluster_id: &[u8; 32]) -> Result<(SnapshotMeta, ArchiveTip), SnapshotError> {
-        self.load(cluster_id).map(|(meta, state)| (meta, *state.archive_tip()))
+        self.load(cluster_id).map(|(meta, state)| (meta, *state.books.archive_tip()))
     }
 
     /// Returns the snapshot's metadata without decoding the state. Blocks.

@@ -22,7 +22,8 @@ pub(super) struct SettledSetSummary {
 /// Looks up the HTLC set of each settle decision in `changes`, in the state after the entry.
 pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<SettledSetSummary> {
     let settling = changes.iter().filter(|event| matches!(event.kind, EventKind::Settling { .. }));
-    let sets = settling.map(|event| state.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref()));
+    let sets =
+        settling.map(|event| state.receiving.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref()));
     let decided = sets.map(|set| SettledSetSummary {
         parts: set.map_or(0, |set| set.parts.len()),
         keys: set.iter().flat_map(|set| &set.parts).take(KEYS_LOGGED_MAX).copied().collect(),

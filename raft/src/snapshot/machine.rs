@@ -283,7 +283,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let installed = self.on_disk(move || {
             let _work = work;
             let (meta, state) = snapshot.load(directory.cluster_id())?;
-            let tip = state.archive_tip();
+            let tip = state.books.archive_tip();
             has_archive(archive.as_ref(), tip)?;
             sync(archive.as_ref(), tip)?;
             directory.keep(&snapshot, &meta)?;
@@ -327,7 +327,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
         let built = self.blocking.run(BlockingWork::Snapshot, move || {
             let _work = work;
             let started = Instant::now();
-            let tip = state.archive_tip();
+            let tip = state.books.archive_tip();
             fault::point("snapshot.begin");
             sync(archive.as_ref(), tip)?;
             let (path, cluster_id) = (directory.unfinished_path(), *directory.cluster_id());

@@ -147,7 +147,7 @@ async fn installing_a_snapshot_wakes_a_task_that_waits_for_an_htlc_decision() {
     let verdicts = |bench: &TestMachine| {
         [0, 1].map(|htlc_id| {
             let key = CircuitKey { node: NODE, chan_id: 7, htlc_id };
-            bench.cell.read(|state| state.verdict(&key))
+            bench.cell.read(|state| state.receiving.verdict(&key))
         })
     };
     let (mut bench, mut behind) = (TestMachine::new(), TestMachine::new());

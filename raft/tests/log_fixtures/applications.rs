@@ -2,10 +2,10 @@
 
 use crate::support::bolt12::{offer_payment, offer_record, put_offer, set_disabled};
 use crate::support::{add_application, app, hash, owned_htlc, owned_invoice, whole_htlc};
+use mux_raft::machine::applications::offers::OfferRecord;
 use mux_raft::machine::applications::*;
 use mux_raft::machine::model::InvoiceKind;
-use mux_raft::machine::offers::OfferRecord;
-use mux_raft::machine::parts::CustomRecords;
+use mux_raft::machine::model::parts::PayerNotes;
 use mux_raft::machine::sending::*;
 use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, State};
 use mux_raft::types::Msat;
@@ -72,14 +72,14 @@ fn commands_of_offers(state: &State) -> Vec<Command> {
     let expires_at_ms = state.time_ms() + 3_600_000;
     let expiring = OfferRecord { expires_at_ms: Some(expires_at_ms), ..offer_record(1, 11) };
     let commands = [ApplicationCommand::PutOffer(expiring), put_offer(0, 12), set_disabled(12, true)];
-    let htlcs = state.front_nodes().filter_map(|front| {
+    let htlcs = state.cluster.front_nodes().filter_map(|front| {
         let (session, height) = (front.session.as_ref()?.id, front.tip?.height);
         let mut htlc = owned_htlc(1, whole_htlc(232, 9_000));
         htlc.terms.expires_at_ms = expires_at_ms;
         (htlc.outgoing_expiry, htlc.incoming_expiry) = (height + 200, height + 280);
         htlc.auto_fail_height = height + 261;
-        let records = vec![CustomRecords(vec![offer_payment(11).to_record()])];
-        Some(Command::for_htlcs((front.node, session), vec![htlc], records))
+        let notes = PayerNotes { offer_payment: Some(offer_payment(11)), ..PayerNotes::default() };
+        Some(Command::for_htlcs(front.node, session, vec![htlc], vec![notes]))
     });
     commands.into_iter().map(|command| Command::Application(Box::new(command))).chain(htlcs).collect()
 }
@@ -87,7 +87,7 @@ fn commands_of_offers(state: &State) -> Vec<Command> {
 fn owned_records(state: &State) -> [Command; 3] {
     let mut invoice = owned_invoice(1, 230, InvoiceKind::Stored);
     invoice.terms.expires_at_ms = state.time_ms() + 3_600_000;
-    let node = state.front_nodes().next().unwrap().node;
+    let node = state.cluster.front_nodes().next().unwrap().node;
     let start = |owner: u8| {
         let tag = AttemptTag([owner; 16]);
         let payment = NewPayment {

@@ -4,9 +4,9 @@ use crate::state_view::StateView;
 use crate::support::{app, hash, new_invoice, owned_invoice, preimage};
 use crate::{FixtureReplayer, level};
 use mux_raft::machine::command::CancelScope;
-use mux_raft::machine::internal::{InternalCommand, InternalStep, InvoiceClaim};
+use mux_raft::machine::model::parts::CustomRecords;
 use mux_raft::machine::model::{InvoiceKind, InvoiceState};
-use mux_raft::machine::parts::CustomRecords;
+use mux_raft::machine::receiving::internal::{InternalCommand, InternalStep, InvoiceClaim};
 use mux_raft::machine::sending::*;
 use mux_raft::machine::{Command, State};
 use mux_raft::types::{Msat, NodePubkey, Scope};
@@ -73,10 +73,10 @@ pub(crate) fn commands_of_internal_payments(state: &State) -> Vec<Command> {
 
 #[test]
 fn internal_payments_and_a_displaced_invoice_are_in_the_fixtures() {
-    let FixtureReplayer { state, archive, .. } = FixtureReplayer::replay(level::INTERNAL);
+    let FixtureReplayer { state, archive, .. } = FixtureReplayer::replay(level::SINCE.internal);
     let state = StateView { state, archive };
-    assert_eq!(state.internal_totals(), (1, Msat(1_000)));
-    assert!(state.displaced_invoice(Scope::of(Some(app(1))), &hash(DISPLACING)).is_some());
+    assert_eq!(state.receiving.internal_totals(), (1, Msat(1_000)));
+    assert!(state.receiving.displaced_invoice(Scope::of(Some(app(1))), &hash(DISPLACING)).is_some());
     let states = [HELD, CANCELED].map(|number| state.invoice(&hash(number)).unwrap().state);
     assert_eq!(states, [InvoiceState::Accepted, InvoiceState::Canceled]);
     assert_eq!(state.due_internal_steps(), []);

@@ -1,6 +1,6 @@
 //! The commands for outgoing payments in a fixture's log.
 
-use mux_raft::machine::extension::CommandExtension;
+use mux_raft::machine::command::CommandExtension;
 use mux_raft::machine::sending::*;
 use mux_raft::machine::{Command, State};
 use mux_raft::types::{Msat, Preimage};
@@ -8,7 +8,7 @@ use mux_raft::types::{Msat, Preimage};
 /// Returns every kind of command. One payment succeeds at its second attempt, one is over budget, one is resolved, and
 /// a canceled one stays in flight. The payee of an adopted one settles only a part.
 pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
-    let node = state.front_nodes().next().unwrap().node;
+    let node = state.cluster.front_nodes().next().unwrap().node;
     let (hash, tag) = (|number| Preimage([number; 32]).payment_hash(), |number| AttemptTag([number; 16]));
     let request =
         |number| AttemptRequest { node, tag: tag(number), expires_at_ms: 1, timeout_s: 2, fence_ms: 3 };

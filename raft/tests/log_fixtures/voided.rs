@@ -6,7 +6,7 @@
 
 use crate::{FixtureReplayer, LEVELS, directory};
 use mux_raft::archive::Archive as _;
-use mux_raft::machine::archive::ArchiveRecord;
+use mux_raft::machine::model::archive::ArchiveRecord;
 use mux_raft::machine::model::{Event, EventKind};
 use mux_raft::machine::{State, level};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ fn files(dir: &Path) -> (PathBuf, PathBuf) {
 
 fn restored(FixtureReplayer { mut state, archive, .. }: FixtureReplayer) -> State {
     state.begin_anew();
-    assert!(state.resting_count() + state.void_open() > 0, "nothing is open at the end of the log");
+    assert!(state.books.resting_count() + state.void_open() > 0, "nothing is open at the end of the log");
     loop {
         let records = state.void_resting(archive.as_ref()).unwrap();
         if records.is_empty() {
@@ -28,7 +28,7 @@ fn restored(FixtureReplayer { mut state, archive, .. }: FixtureReplayer) -> Stat
 }
 
 fn voided(state: &State) -> Vec<Event> {
-    let events = state.events_after(0).cloned();
+    let events = state.receiving.events_after(0).cloned();
     events.filter(|event| event.kind == EventKind::Voided).collect()
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn write(dir: &Path, machine: FixtureReplayer) {
 
 #[test]
 fn the_state_and_events_of_a_restore_that_voids_invoices_match_the_fixtures() {
-    for level in LEVELS.into_iter().filter(|level| *level >= level::VOIDED) {
+    for level in LEVELS.into_iter().filter(|level| *level >= level::SINCE.voided_events) {
         let (state, events) = files(&directory(level));
         let (bytes, expected) = (std::fs::read(state).unwrap(), restored(FixtureReplayer::replay(level)));
         let read = State::decode_snapshot(&bytes).unwrap();

@@ -11,12 +11,12 @@ use crate::{
     CLUSTER, FixtureReplayer, ScenarioGenerator, actions, commands_of_clients, current_commands, support,
 };
 use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::command::CommandExtension;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, ProposedHtlc};
-use mux_raft::machine::extension::CommandExtension;
-use mux_raft::machine::history::TermId;
+use mux_raft::machine::model::parts::CustomRecords;
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
-use mux_raft::machine::parts::CustomRecords;
-use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand, TlsIssuers};
+use mux_raft::machine::restore::history::TermId;
+use mux_raft::machine::restore::{PendingHtlc, RecoveryCommand, TlsIssuers};
 use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State};
 use mux_raft::replica::SnapshotConfig;
 use mux_raft::types::NodePubkey;
@@ -75,7 +75,7 @@ pub(crate) fn history() -> FixtureReplayer {
         act(&mut machine, &mut outside, action);
     }
     remove_under_sets(&mut machine, &mut outside);
-    let last_event = machine.state.event_sequence();
+    let last_event = machine.state.receiving.event_sequence();
     for command in commands_of_clients(last_event) {
         append(&mut machine, &outside, Some(command));
     }
@@ -107,7 +107,7 @@ fn tick_with_term_id() -> Command {
 }
 
 fn report_of_hold_support(state: &mux_raft::machine::State) -> Command {
-    let (front, mut extension) = (state.front_nodes().next().unwrap(), CommandExtension::default());
+    let (front, mut extension) = (state.cluster.front_nodes().next().unwrap(), CommandExtension::default());
     extension.carries_holds = Some(true);
     let (node, session) = (front.node, front.last_session);
     Command::LinkReport { node, session, tip: None, inactive_channels: Vec::new() }.with_extension(extension)
@@ -129,8 +129,8 @@ fn commands_of_recovery() -> Vec<Command> {
 }
 
 fn commands_of_definition() -> Vec<Command> {
-    use mux_raft::machine::credential_key::KeyPhase;
-    use mux_raft::machine::definition::{DefinitionCommand, Join, JoinTerms, PayingTerms, Signed};
+    use mux_raft::machine::cluster::credential_key::KeyPhase;
+    use mux_raft::machine::cluster::definition::{DefinitionCommand, Join, JoinTerms, PayingTerms, Signed};
     use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy};
     let node = support::node(77);
     let terms = |is_on, mac| {
@@ -174,7 +174,8 @@ pub(crate) const NEW_CHANNEL: u64 = 900_000 << 40;
 /// `margin_blocks` and settle the first invoice. A third invoice is paid through new channels.
 fn commands_of_holds(state: &State) -> Vec<Command> {
     let node = support::node(2);
-    let (session, height) = (state.front_node(&node).unwrap().last_session, state.height_for(&node).unwrap());
+    let (session, height) =
+        (state.cluster.front_node(&node).unwrap().last_session, state.nodes().height_for(&node).unwrap());
     let mut commands = vec![Command::Configure(Settings::default())];
     for number in HOLDS {
         let mut invoice = support::new_invoice(number, InvoiceKind::Hold, 1_000);
@@ -231,7 +232,8 @@ pub(crate) const SMALL_CHANNEL: u64 = 204;
 /// next channel, a junk part goes on chain.
 fn commands_of_jamming(state: &State) -> Vec<Command> {
     let node = support::node(2);
-    let (session, height) = (state.front_node(&node).unwrap().last_session, state.height_for(&node).unwrap());
+    let (session, height) =
+        (state.cluster.front_node(&node).unwrap().last_session, state.nodes().height_for(&node).unwrap());
     let parts = [(204, 1, 1_001), (204, 1, 1_000), (204, 500, 1_000), (204, 500, 1_000)];
     let parts = parts.into_iter().chain([(205, 2, 1_001), (205, 2, 1_002), (205, 1, 1_003)]);
     let parts = parts.chain([(206, 600, 1_000), (206, 1, 1_000)]);
@@ -287,8 +289,8 @@ fn remove_under_sets(machine: &mut FixtureReplayer, outside: &mut ScenarioGenera
             );
         }
     }
-    let undecided = machine.state.undecided_sets().count();
-    let (node, before) = (NodePubkey([removed; 33]), machine.state.event_sequence());
+    let undecided = machine.state.receiving.undecided_sets().count();
+    let (node, before) = (NodePubkey([removed; 33]), machine.state.receiving.event_sequence());
     append(machine, outside, Some(Command::RemoveFrontNode { node, force: true }));
     let failed = failed_with_a_node(&machine.state, before);
     assert!((1..undecided).contains(&failed), "{failed} of {undecided} undecided sets fail with the node");
@@ -300,7 +302,7 @@ pub(crate) fn failed_with_a_node(state: &State, after: u64) -> usize {
     let removed = FailReason::Temporary { cause: TemporaryCause::FrontNodeRemoved };
     let failed =
         |event: &&Event| matches!(&event.kind, EventKind::SetFailed { reason, .. } if *reason == removed);
-    state.events_after(after).filter(failed).count()
+    state.receiving.events_after(after).filter(failed).count()
 }
 
 fn append(machine: &mut FixtureReplayer, outside: &ScenarioGenerator, command: Option<Command>) {

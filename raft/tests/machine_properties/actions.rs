@@ -12,7 +12,6 @@ use super::state_view::StateView;
 use super::support::*;
 use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::command::*;
-use mux_raft::machine::level;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
 use parameters::{invoice_terms, kind_of, settings, spoil};
@@ -222,7 +221,10 @@ impl ScenarioGenerator {
     }
 
     fn reports(&self, state: &StateView, except: u8) -> Vec<Entry> {
-        let up = state.front_nodes().filter_map(|front| Some((front.node.0[0], front.session.as_ref()?.id)));
+        let up = state
+            .cluster
+            .front_nodes()
+            .filter_map(|front| Some((front.node.0[0], front.session.as_ref()?.id)));
         let reporting = up.filter(|(number, _)| except & (1 << number) == 0);
         reporting.map(|(number, session)| Some(self.tip(number, session, 0, true, vec![]))).collect()
     }
@@ -267,7 +269,7 @@ impl ScenarioGenerator {
                 vec![None]
             }
             ScenarioStep::Configure(kind) => vec![Some(Command::Configure(settings(kind)))],
-            ScenarioStep::Applications(_) if state.feature_level() < level::APPLICATIONS => vec![],
+            ScenarioStep::Applications(_) if !state.rules.applications => vec![],
             ScenarioStep::Applications(ref commands) => {
                 commands.iter().map(|command| Some(Command::Application(Box::new(command.clone())))).collect()
             }
@@ -291,8 +293,9 @@ impl ScenarioGenerator {
     }
 
     fn of_link(&mut self, action: &ScenarioStep, state: &StateView) -> Vec<Entry> {
-        let session = |number: u8| state.front_node(&node(number)).map_or(0, |front| front.last_session);
-        let owner = |number: u8| state.front_node(&node(number)).and_then(|front| front.assigned);
+        let session =
+            |number: u8| state.cluster.front_node(&node(number)).map_or(0, |front| front.last_session);
+        let owner = |number: u8| state.cluster.front_node(&node(number)).and_then(|front| front.assigned);
         match *action {
             ScenarioStep::OddTip(number, by, synced) => {
                 vec![Some(self.tip(number, session(number), by, synced, vec![]))]
@@ -372,7 +375,7 @@ impl ScenarioGenerator {
 
     fn propose_htlc(&mut self, state: &StateView, at: usize, proposed: ProposedHtlc) -> Entry {
         let held = &mut self.held[at];
-        let session = state.front_node(&node(held.node)).map_or(0, |front| front.last_session);
+        let session = state.cluster.front_node(&node(held.node)).map_or(0, |front| front.last_session);
         held.session = session;
         Some(Command::OfferHtlcs { node: node(held.node), session, offers: vec![proposed] })
     }

@@ -31,7 +31,7 @@ impl InvariantChecker {
         };
         for htlc in self.htlcs.values().filter(is_accepted) {
             let deadline = self.accepted_deadlines.entry(htlc.key).or_default();
-            *deadline = htlc.settle_deadline(state.settings().margin_blocks).max(*deadline);
+            *deadline = htlc.settle_deadline(state.cluster.settings().margin_blocks).max(*deadline);
         }
     }
 
@@ -95,7 +95,7 @@ impl InvariantChecker {
     fn events_have_no_gap(&mut self, after: &StateView) {
         let new_events = after.events_after(self.events.len() as u64);
         self.events.extend(new_events);
-        assert_eq!(self.events.len() as u64, after.event_sequence());
+        assert_eq!(self.events.len() as u64, after.receiving.event_sequence());
         let last = self.events.last();
         assert!(last.is_none_or(|event| event.sequence == self.events.len() as u64));
     }
@@ -107,7 +107,7 @@ fn is_long_expired(state: &StateView, htlc: &Htlc) -> bool {
 }
 
 fn in_present_session(state: &StateView, htlc: &Htlc) -> bool {
-    let front = state.front_node(&htlc.key.node);
+    let front = state.cluster.front_node(&htlc.key.node);
     front.and_then(|front| front.session.as_ref()).is_some_and(|session| session.id == htlc.session)
 }
 
@@ -128,10 +128,10 @@ fn no_set_outlives_its_deadline(
 ) {
     for htlc in all.values().filter(|htlc| htlc.verdict.is_none()) {
         let height = reached(state, &htlc.key.node);
-        let deadline = htlc.settle_deadline(state.settings().margin_blocks);
+        let deadline = htlc.settle_deadline(state.cluster.settings().margin_blocks);
         let deadline = deadline.max(accepted.get(&htlc.key).copied().unwrap_or(0));
         assert!(height.is_none_or(|height| height < deadline), "{} is undecided at {height:?}", htlc.key);
-        let sets = state.sets_of(&htlc.hash).filter(|set| set.parts.contains(&htlc.key));
+        let sets = state.receiving.sets_of(&htlc.hash).filter(|set| set.parts.contains(&htlc.key));
         assert_eq!(sets.count(), 1, "{} must be in exactly one set", htlc.key);
     }
 }
@@ -139,16 +139,16 @@ fn no_set_outlives_its_deadline(
 /// Returns a lower bound for the block height that applies to a node's HTLCs.
 fn reached(state: &StateView, node: &NodePubkey) -> Option<BlockHeight> {
     if state.feature_level() < 4 {
-        return state.height_for(node);
+        return state.nodes().height_for(node);
     }
-    let own = || Some(state.front_node(node).filter(|front| !front.height_flagged)?.tip?.height);
+    let own = || Some(state.cluster.front_node(node).filter(|front| !front.height_flagged)?.tip?.height);
     plausible(state).min().max(own())
 }
 
 /// Returns the heights of the nodes whose reports are fresh and not flagged.
 fn plausible(state: &StateView) -> impl Iterator<Item = BlockHeight> {
     let fresh = |tip: &Tip| tip.synced && state.time_ms() - tip.confirmed_at_ms <= HEIGHT_FRESH_MS;
-    let nodes = state.front_nodes().filter(|front| !front.height_flagged);
+    let nodes = state.cluster.front_nodes().filter(|front| !front.height_flagged);
     nodes.filter_map(|front| front.tip).filter(fresh).map(|tip| tip.height)
 }
 
@@ -173,7 +173,7 @@ fn states_only_move_forward(before: Option<&Invoice>, now: &Invoice) {
 
 /// Returns the invoice's own set and its competing sets.
 fn sets<'a>(state: &'a StateView, invoice: &'a Invoice) -> impl Iterator<Item = &'a HtlcSet> {
-    invoice.set.iter().chain(state.sets_of(&invoice.hash).skip(usize::from(invoice.set.is_some())))
+    invoice.set.iter().chain(state.receiving.sets_of(&invoice.hash).skip(usize::from(invoice.set.is_some())))
 }
 
 fn amounts_add_up(state: &StateView, invoice: &Invoice) {
@@ -239,7 +239,7 @@ fn decided_only_through_an_open_gate(before: &StateView, after: &StateView, invo
     let set = invoice.set.as_ref().expect("a decided invoice has a set");
     for key in &set.parts {
         let htlc = after.htlc(key).expect("the record exists");
-        let front = after.front_node(&key.node).expect("the record exists");
+        let front = after.cluster.front_node(&key.node).expect("the record exists");
         let session = front.session.as_ref().expect("the link has a session");
         let tip = front.tip.expect("a height is known");
         assert_eq!(htlc.session, session.id, "delivered in the current session");
@@ -249,7 +249,7 @@ fn decided_only_through_an_open_gate(before: &StateView, after: &StateView, invo
         let age_ms = after.time_ms() - tip.confirmed_at_ms;
         let certain = tip.synced && age_ms <= HEIGHT_FRESH_MS && !front.height_flagged;
         let highest = if certain {
-            after.height_for(&key.node).expect("a height is known").max(tip.height)
+            after.nodes().height_for(&key.node).expect("a height is known").max(tip.height)
         } else {
             assert!(after.feature_level() >= 4, "below level 4, the height must be fresh");
             let guess = || {
@@ -262,7 +262,10 @@ fn decided_only_through_an_open_gate(before: &StateView, after: &StateView, invo
                 (Some(lowest), _) => lowest,
             }
         };
-        assert!(highest < htlc.incoming_expiry - 22 - after.settings().margin_blocks, "decided too late");
+        assert!(
+            highest < htlc.incoming_expiry - 22 - after.cluster.settings().margin_blocks,
+            "decided too late"
+        );
         assert!(set.parts.len() == 1 || !session.inactive_channels.contains(&key.chan_id));
     }
 }

@@ -1,9 +1,9 @@
 //! Applications, their root keys, addresses and webhooks, and raised indexes.
 
 use super::*;
+use mux_raft::machine::applications::spent_tokens::{SPENT_TOKENS_MAX, SpentToken};
 use mux_raft::machine::applications::*;
 use mux_raft::machine::sending::BudgetLimits;
-use mux_raft::machine::spent_tokens::{SPENT_TOKENS_MAX, SpentToken};
 use mux_raft::machine::{DeadLetter, DeliveryCursor};
 
 impl MachineHarness {
@@ -64,7 +64,7 @@ pub(crate) fn add_webhook(owner: u8) -> ApplicationCommand {
 }
 
 fn keys(world: &MachineHarness, owner: u8) -> Vec<u64> {
-    world.state.application_keys(app(owner)).collect()
+    world.state.applications.application_keys(app(owner)).collect()
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn names_and_ids_are_unique_and_adding_is_idempotent() {
     for name in ["", "Shop", "a b", "x".repeat(65).as_str()] {
         assert!(matches!(world.try_manage(add(3, name)), Reply::Rejected(Rejection::Invalid(_))));
     }
-    assert_eq!(world.state.applications().count(), 2);
+    assert_eq!(world.state.applications.applications().count(), 2);
     assert_eq!(Command::Application(Box::new(add_application(1))).level(), 12);
 }
 
@@ -95,7 +95,7 @@ fn a_rotation_revokes_the_other_keys_once_and_no_key_changes_its_owner() {
     }
     world.manage(put_key(1, 11, true));
     assert_eq!((keys(&world, 1), keys(&world, 2)), (vec![11, 12], vec![20]));
-    assert!(world.state.root_keys()[&10].revoked);
+    assert!(world.state.applications.root_keys()[&10].revoked);
     world.run(Command::SetRootKey { id: 11, revoked: true });
     world.run(Command::SetRootKey { id: 5, revoked: false });
     for id in [0, 5, 10, 20, app(1).budget_key()] {
@@ -139,9 +139,9 @@ fn a_root_key_note_accumulates_permissions_and_is_truncated_at_its_limit() {
         let key = NewRootKey { name: name.into(), permissions: [permission].into(), ..Default::default() };
         world.manage(ApplicationCommand::PutRootKey(key));
     }
-    let note = world.state.root_key_note(0).unwrap();
+    let note = world.state.applications.root_key_note(0).unwrap();
     assert_eq!((note.name.as_str(), note.permissions.len(), note.is_truncated), ("ops", 2, true));
-    assert!(world.state.root_keys().is_empty(), "the default key is not registered");
+    assert!(world.state.applications.root_keys().is_empty(), "the default key is not registered");
 }
 
 #[test]
@@ -164,10 +164,10 @@ fn removing_an_application_disables_its_keys_addresses_budget_and_webhooks_but_k
     for (owner, name) in [(1, "shop"), (2, "desk")] {
         let (state, id) = (&world.state, u64::from(owner));
         let kept = [
-            state.is_application_key(app(owner), id),
-            state.addresses().contains_key(name),
+            state.applications.is_application_key(app(owner), id),
+            state.applications.addresses().contains_key(name),
             state.active_budget(app(owner).budget_key()).is_some(),
-            state.webhook(id).is_some(),
+            state.applications.webhook(id).is_some(),
         ];
         assert_eq!(kept, [owner == 2; 4]);
     }
@@ -182,10 +182,13 @@ fn an_address_changes_its_owner_only_after_its_removal_and_its_name_is_remembere
     assert_eq!(world.try_manage(remove.clone()), rejected(Rejection::UnknownAddress("shop".into())));
     world.manage(put_address(1, "shop"));
     assert!(matches!(world.try_manage(put_address(2, "shop")), Reply::Rejected(Rejection::InUse(_))));
-    let revision = world.state.address_revision();
+    let revision = world.state.applications.address_revision();
     world.manage(remove);
-    assert!(world.state.addresses().is_empty() && world.state.address_names().contains("shop"));
-    assert!(world.state.address_revision() > revision);
+    assert!(
+        world.state.applications.addresses().is_empty()
+            && world.state.applications.address_names().contains("shop")
+    );
+    assert!(world.state.applications.address_revision() > revision);
     world.manage(put_address(2, "shop"));
 }
 
@@ -209,10 +212,13 @@ fn a_webhook_has_an_owner_and_a_separate_cursor_for_payments() {
     world.manage(ApplicationCommand::RemovePaymentDeadLetter { id: 1, sequence: 11 });
     let expected =
         PaymentDeliveries { told: DeliveryCursor::all_until(20), dead: [letter(12)].into(), dead_total: 2 };
-    assert_eq!(world.state.payment_deliveries(1), Some(&expected));
-    assert_eq!(world.state.webhook(1).unwrap().told.until, 0);
+    assert_eq!(world.state.applications.payment_deliveries(1), Some(&expected));
+    assert_eq!(world.state.applications.webhook(1).unwrap().told.until, 0);
     world.run(Command::RemoveWebhook { id: 1 });
-    assert_eq!((world.state.webhook_owner(1), world.state.payment_deliveries(1)), (None, None));
+    assert_eq!(
+        (world.state.applications.webhook_owner(1), world.state.applications.payment_deliveries(1)),
+        (None, None)
+    );
 }
 
 #[test]
@@ -229,8 +235,8 @@ fn raising_the_indexes_never_lowers_them_and_earlier_invoices_stay_payable() {
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     let paid = world.find(1);
     assert_eq!((paid.add_index, paid.settle_index), (1, 501));
-    assert_eq!(world.state.settled_early_at_ms(&paid), Some(NOW));
-    assert_eq!((world.state.payment_sequence(), world.state.has_used_sending()), (500, false));
+    assert_eq!(world.state.receiving.settled_early_at_ms(&paid), Some(NOW));
+    assert_eq!((world.state.payment_sequence(), world.state.sending.has_used_sending()), (500, false));
 }
 
 #[test]
@@ -246,7 +252,10 @@ fn the_spent_tokens_of_one_owner_do_not_keep_another_from_logging_out() {
     assert_ne!(world.try_manage(spend(Some(7), SPENT_TOKENS_MAX)), Reply::Done);
     world.manage(spend(None, 0));
     assert_ne!(world.try_manage(spend(None, 0)), Reply::Done);
-    assert_eq!([None, Some(8)].map(|owner| world.state.is_token_spent(&token(owner, 0))), [true, false]);
+    assert_eq!(
+        [None, Some(8)].map(|owner| world.state.applications.is_token_spent(&token(owner, 0))),
+        [true, false]
+    );
     world.time_ms += 60_000;
     world.manage(spend(Some(7), SPENT_TOKENS_MAX));
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use mux_raft::archive::{Archive, InvoiceOrder};
-use mux_raft::machine::archive::*;
+use mux_raft::machine::model::archive::*;
 
 /// Returns a state in which HTLC 1 has paid invoice 1 and is final.
 fn paid() -> MachineHarness {
@@ -13,7 +13,7 @@ fn paid() -> MachineHarness {
 }
 
 fn archived(world: &MachineHarness, invoice: u8) -> Option<ArchivedInvoice> {
-    world.archive.invoice(world.state.archive_tip(), &hash(invoice)).unwrap()
+    world.archive.invoice(world.state.books.archive_tip(), &hash(invoice)).unwrap()
 }
 
 #[test]
@@ -23,22 +23,25 @@ fn at_level_1_nothing_is_archived() {
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
     assert_eq!(world.state_of(1), InvoiceState::Settled);
-    assert_eq!(world.state.archive_tip(), &ArchiveTip::default());
+    assert_eq!(world.state.books.archive_tip(), &ArchiveTip::default());
     world.run(Command::raise_feature_level());
-    assert!(world.state.invoice(&hash(1)).is_none(), "raising the level archives finished invoices");
+    assert!(
+        world.state.receiving.invoice(&hash(1)).is_none(),
+        "raising the level archives finished invoices"
+    );
     assert_eq!(archived(&world, 1).unwrap().invoice.state, InvoiceState::Settled);
 }
 
 #[test]
 fn a_finished_invoice_leaves_memory_with_its_htlcs_and_is_still_counted() {
     let world = paid();
-    assert!(world.state.invoice(&hash(1)).is_none());
-    assert!(world.state.htlc(&key(1, 1)).is_none());
+    assert!(world.state.receiving.invoice(&hash(1)).is_none());
+    assert!(world.state.receiving.htlc(&key(1, 1)).is_none());
     let found = archived(&world, 1).unwrap();
     assert_eq!(found.invoice.state, InvoiceState::Settled);
     assert_eq!(found.htlcs.len(), 1);
     assert_eq!(world.state.invoice_counts().get(&InvoiceState::Settled), Some(&1));
-    let tip = world.state.archive_tip();
+    let tip = world.state.books.archive_tip();
     let by_settle = world.archive.invoices(tip, InvoiceOrder::Settled, 1..=9, false, 9).unwrap();
     assert_eq!(by_settle, vec![found]);
 }
@@ -49,7 +52,7 @@ fn a_replayed_htlc_of_an_archived_invoice_gets_its_recorded_decision() {
     let before = world.state.clone();
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     assert_eq!(world.judge(1, on_chain(whole_htlc(1, 1))), Verdict::Settle);
-    assert_eq!(world.state.archive_tip(), before.archive_tip());
+    assert_eq!(world.state.books.archive_tip(), before.books.archive_tip());
     assert_eq!(
         world.end(1, 1, FinalOutcome::Settled),
         Reply::UnknownHtlcs(vec![]),
@@ -83,7 +86,7 @@ fn commands_for_an_archived_invoice_get_the_same_replies_as_before_archiving() {
     assert_eq!(world.cancel(1, CancelScope::Invoice), refused);
     world.add(2, InvoiceKind::Stored, 1000);
     assert_eq!(world.cancel(2, CancelScope::Invoice), Reply::Done);
-    assert!(world.state.invoice(&hash(2)).is_none());
+    assert!(world.state.receiving.invoice(&hash(2)).is_none());
     assert_eq!(world.cancel(2, CancelScope::Invoice), Reply::Done, "a repeated cancel is no error");
     assert_eq!(
         details(world.judge(1, of_kind(InvoiceKind::Stored, whole_htlc(2, 5)))),
@@ -98,7 +101,7 @@ fn a_decided_htlc_that_is_not_final_keeps_its_invoice_in_memory() {
     assert_eq!(world.judge(2, part(1, 1, 600, 1000)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
     assert_eq!(world.state_of(1), InvoiceState::Settling);
-    assert!(world.state.htlc(&key(1, 1)).is_some());
+    assert!(world.state.receiving.htlc(&key(1, 1)).is_some());
     world.end(2, 1, FinalOutcome::Settled);
     assert_eq!(archived(&world, 1).unwrap().htlcs.len(), 2);
 }
@@ -110,13 +113,13 @@ fn events_move_to_the_archive_without_a_gap() {
         world.hold(1, part(1, htlc, 400, 1000));
         world.end(1, htlc, FinalOutcome::FailedByLnd);
     }
-    let last = world.state.event_sequence();
-    let first = world.state.first_event_in_memory();
+    let last = world.state.receiving.event_sequence();
+    let first = world.state.receiving.first_event_in_memory();
     assert!(first > 1, "{first} of {last}");
-    let tip = world.state.archive_tip();
+    let tip = world.state.books.archive_tip();
     let mut seen: Vec<u64> =
         world.archive.events_after(tip, 0, usize::MAX).unwrap().iter().map(|e| e.sequence).collect();
-    seen.extend(world.state.events_after(0).map(|event| event.sequence));
+    seen.extend(world.state.receiving.events_after(0).map(|event| event.sequence));
     assert_eq!(seen, (1..=last).collect::<Vec<_>>());
     let some = world.archive.events_after(tip, 300, 2).unwrap();
     assert_eq!(some.iter().map(|event| event.sequence).collect::<Vec<_>>(), vec![301, 302]);
@@ -128,7 +131,7 @@ fn a_snapshot_includes_the_archive_tip_and_its_state_applies_entries_identically
     let bytes = world.state.encode_snapshot();
     let mut copy = State::decode_snapshot(&bytes).unwrap();
     assert_eq!(copy, world.state);
-    assert_eq!(copy.archive_tip().next, 2, "the invoice and its parts");
+    assert_eq!(copy.books.archive_tip().next, 2, "the invoice and its parts");
     let applied = world.state.applied();
     let at = LogPosition { term: applied.term, index: applied.index + 1 };
     let entry = Envelope { format: COMMAND_FORMAT, time_ms: NOW, request_id: None, command: Command::Tick };
@@ -162,7 +165,7 @@ fn retention_prunes_an_invoice_only_after_its_htlcs_have_expired() {
     world.blocks(EXPIRY + 1);
     world.pass(1000);
     assert!(archived(&world, 1).is_none());
-    let tip = *world.state.archive_tip();
+    let tip = *world.state.books.archive_tip();
     assert_eq!(tip.first, tip.next);
     assert_eq!(tip.first_hash, tip.hash);
     assert_eq!(world.state.invoice_counts().get(&InvoiceState::Settled), None);

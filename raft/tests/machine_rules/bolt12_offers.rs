@@ -5,16 +5,21 @@ use crate::applications::shared_cluster;
 use crate::parts::propose_with;
 use crate::support::bolt12::*;
 use mux_raft::machine::applications::ApplicationCommand::{PutOffer, Remove};
-use mux_raft::machine::offers::*;
-use mux_raft::machine::parts::CustomRecords;
+use mux_raft::machine::applications::offers::*;
+use mux_raft::machine::model::parts::CustomRecords;
+
+/// Returns the custom record in which feature level 12 proposed what a payer asked of the offer with this number.
+pub(crate) fn positional_offer_payment(number: u64) -> (u64, Vec<u8>) {
+    (65_535, offer_payment(number).encode())
+}
 
 /// Proposes an HTLC that pays the offer with this number.
 pub(crate) fn propose_for(world: &mut MachineHarness, number: u64, htlc: ProposedHtlc) {
-    propose_with(world, htlc, CustomRecords(vec![offer_payment(number).to_record()]));
+    propose_with(world, htlc, CustomRecords(vec![positional_offer_payment(number)]));
 }
 
 fn is_active(world: &MachineHarness, number: u64) -> Option<bool> {
-    world.state.offer(&offer_id(number)).map(|offer| offer.is_active(world.time_ms))
+    world.state.applications.offer(&offer_id(number)).map(|offer| offer.is_active(world.time_ms))
 }
 
 fn is_full(world: &mut MachineHarness, owner: u8) -> bool {
@@ -30,10 +35,13 @@ fn a_repeated_nonce_of_the_same_owner_changes_nothing() {
     for command in [put_offer(1, 1), again(1), set_disabled(1, true)] {
         world.manage(command);
     }
-    assert_eq!((is_active(&world, 1), world.state.offers_revision()), (Some(false), 2));
+    assert_eq!((is_active(&world, 1), world.state.applications.offers_revision()), (Some(false), 2));
     assert!(matches!(world.try_manage(put_offer(2, 1)), Reply::Rejected(Rejection::InUse(_))));
     world.manage(again(2));
-    assert_eq!(world.state.offer_with_nonce(Some(app(2)), &offer_record(2, 1).nonce).unwrap().number, 2);
+    assert_eq!(
+        world.state.applications.offer_with_nonce(Some(app(2)), &offer_record(2, 1).nonce).unwrap().number,
+        2
+    );
     world.assert_snapshot_is_complete();
 }
 
@@ -48,7 +56,7 @@ fn the_offers_of_a_removed_application_stay_disabled_until_it_is_re_added_and_en
     world.manage(add_application(1));
     assert_eq!([0, 1, 2].map(|number| is_active(&world, number).unwrap()), [true, false, true]);
     world.manage(set_disabled(1, false));
-    assert_eq!((is_active(&world, 1), world.state.offers_revision()), (Some(true), 5));
+    assert_eq!((is_active(&world, 1), world.state.applications.offers_revision()), (Some(true), 5));
 }
 
 #[test]
@@ -82,10 +90,14 @@ fn a_limit_evicts_only_the_oldest_inactive_offer() {
     world.manage(set_disabled(own, true));
     world.manage(put_offer(1, own + 1));
     assert_eq!([0, 1, own].map(|number| is_active(&world, number)), [Some(false), Some(true), None]);
-    assert_eq!(world.state.offers().next_back().unwrap().number, own + 2, "numbers are not reused");
+    assert_eq!(
+        world.state.applications.offers().next_back().unwrap().number,
+        own + 2,
+        "numbers are not reused"
+    );
 
     (own + 2..OFFERS_MAX as u64 + 2).for_each(|number| world.manage(put_offer(0, number)));
-    assert_eq!((is_active(&world, 0), world.state.offers().count()), (None, OFFERS_MAX));
+    assert_eq!((is_active(&world, 0), world.state.applications.offers().count()), (None, OFFERS_MAX));
     assert!(is_full(&mut world, 0) && is_full(&mut world, 2));
 }
 
@@ -100,12 +112,18 @@ fn the_first_htlc_permanently_sets_the_offer_details_of_an_invoice_even_if_it_fa
     world.assert_snapshot_is_complete();
     world.end(1, 2, FinalOutcome::Settled);
     let paid = world.find(1);
-    assert_eq!((paid.state, paid.description.as_str(), paid.bolt11()), (InvoiceState::Settled, "tea", ""));
-    assert_eq!(paid.offer_payment(), Some(offer_payment(1)));
+    assert_eq!(
+        (paid.state, paid.description.as_str(), paid.payment_request.as_str()),
+        (InvoiceState::Settled, "tea", "")
+    );
+    assert_eq!(paid.offer_payment.as_deref(), Some(&offer_payment(1)));
 
-    let last = world.state.event_sequence();
+    let last = world.state.receiving.event_sequence();
     world.judge(1, whole_htlc(2, 3));
-    assert_eq!((world.find(2).offer_payment(), world.state.last_offer_event()), (None, last));
+    assert_eq!(
+        (world.find(2).offer_payment.as_deref(), world.state.applications.last_offer_event()),
+        (None, last)
+    );
 }
 
 #[test]
@@ -115,12 +133,15 @@ fn an_htlc_sets_no_offer_details_on_an_existing_invoice_or_below_the_offers_leve
     world.hold(1, part(2, 9, 1, 1000));
     propose_for(&mut world, 1, whole_htlc(1, 1));
     propose_for(&mut world, 1, ProposedHtlc { secret: secret(3), ..whole_htlc(2, 2) });
-    assert_eq!((world.find(1).bolt11(), world.find(2).offer_payment()), ("lnbc1", None));
+    assert_eq!(
+        (world.find(1).payment_request.as_str(), world.find(2).offer_payment.as_deref()),
+        ("lnbc1", None)
+    );
 
-    let mut old = MachineHarness::auto(1).at_level(level::OFFERS - 1);
+    let mut old = MachineHarness::auto(1).at_level(level::SINCE.offers - 1);
     propose_for(&mut old, 1, whole_htlc(1, 1));
-    assert_eq!(old.find(1).offer_payment(), None);
-    assert_eq!(old.state.parts_of(&hash(1))[0].custom_records.0, [offer_payment(1).to_record()]);
+    assert_eq!(old.find(1).offer_payment.as_deref(), None);
+    assert_eq!(old.state.receiving.parts_of(&hash(1))[0].custom_records.0, [positional_offer_payment(1)]);
     old.assert_snapshot_is_complete();
 }
 

@@ -14,7 +14,7 @@ fn with_preimage(mut world: MachineHarness) -> MachineHarness {
 #[test]
 fn an_invoice_with_a_caller_supplied_preimage_is_auto_settled() {
     let mut world = with_preimage(MachineHarness::auto(1));
-    assert!(world.state.invoice(&hash(1)).is_none(), "it is archived like any unpaid invoice");
+    assert!(world.state.receiving.invoice(&hash(1)).is_none(), "it is archived like any unpaid invoice");
     assert_eq!(world.judge(1, of_kind(InvoiceKind::Hold, whole_htlc(1, 0))), Verdict::Settle);
     world.end(1, 0, FinalOutcome::Settled);
     assert_eq!((world.state_of(1), world.find(1).preimage), (InvoiceState::Settled, Some(preimage(1))));
@@ -58,7 +58,7 @@ fn an_unpaid_invoice_can_be_deleted_only_once_finished_and_its_hash_stays_used()
     world.cancel(1, CancelScope::Invoice);
     assert_eq!(world.run(delete.clone()), Reply::Done);
     assert_eq!(world.run(delete), Reply::Done);
-    assert!(world.state.is_deleted(&hash(1)));
+    assert!(world.state.receiving.is_deleted(&hash(1)));
     assert_eq!(world.add(1, InvoiceKind::Stored, 1000), rejected(Rejection::InvoiceExists(hash(1))));
 }
 
@@ -76,5 +76,9 @@ fn a_snapshot_keeps_deleted_invoices_revoked_root_keys_and_webhooks() {
     world.run(Command::DeleteInvoice { hash: hash(1) });
     let read = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
     assert!(read == world.state);
-    assert!(read.is_deleted(&hash(1)) && read.root_keys()[&3].revoked && read.webhook(1).is_some());
+    assert!(
+        read.receiving.is_deleted(&hash(1))
+            && read.applications.root_keys()[&3].revoked
+            && read.applications.webhook(1).is_some()
+    );
 }

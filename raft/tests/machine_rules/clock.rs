@@ -1,7 +1,7 @@
 //! An operator's corrections of the time.
 
 use super::*;
-use mux_raft::machine::clock::ClockCommand;
+use mux_raft::machine::cluster::clock::ClockCommand;
 use mux_raft::machine::model::{DetailsCause, InvoiceKind, InvoiceState};
 use mux_raft::machine::{Command, Reply};
 
@@ -24,7 +24,7 @@ fn an_earlier_date_changes_no_record_and_makes_no_expired_invoice_payable() {
     confirm(&mut rig, NOW + 5_000);
     assert!(rig.state.time_ms() > ahead_ms && rig.state.date_ms().abs_diff(NOW + 5_000) < 1_000);
     assert_eq!(rig.find(1), expired);
-    assert_eq!(rig.state.calendar().date(expired.finalized_at_ms), NOW + DAY_MS);
+    assert_eq!(rig.state.cluster.calendar().date(expired.finalized_at_ms), NOW + DAY_MS);
     assert_eq!(
         details(rig.judge(1, of_kind(InvoiceKind::Stateless, whole_htlc(2, 1)))),
         DetailsCause::Expired
@@ -34,7 +34,7 @@ fn an_earlier_date_changes_no_record_and_makes_no_expired_invoice_payable() {
 #[test]
 fn an_offer_that_has_expired_stays_inactive_when_the_date_goes_back() {
     use crate::support::bolt12::{offer_id, offer_record};
-    use mux_raft::machine::{applications::ApplicationCommand::PutOffer, offers::OfferRecord};
+    use mux_raft::machine::{applications::ApplicationCommand::PutOffer, applications::offers::OfferRecord};
     let mut rig = crate::applications::shared_cluster();
     for (number, days) in [(1, 1), (2, 3)] {
         rig.manage(PutOffer(OfferRecord {
@@ -44,7 +44,8 @@ fn an_offer_that_has_expired_stays_inactive_when_the_date_goes_back() {
     }
     confirm(&mut rig, NOW + 2 * DAY_MS);
     confirm(&mut rig, NOW);
-    let is_active = |number| rig.state.offer(&offer_id(number)).unwrap().is_active(rig.state.date_ms());
+    let is_active =
+        |number| rig.state.applications.offer(&offer_id(number)).unwrap().is_active(rig.state.date_ms());
     assert_eq!([1, 2].map(is_active), [false, true]);
 }
 
@@ -52,10 +53,10 @@ fn an_offer_that_has_expired_stays_inactive_when_the_date_goes_back() {
 fn a_repeated_confirmation_changes_nothing_and_a_later_step_keeps_the_correction() {
     let mut rig = MachineHarness::auto(1);
     confirm(&mut rig, NOW - DAY_MS);
-    let calendar = rig.state.calendar().clone();
+    let calendar = rig.state.cluster.calendar().clone();
     rig.pass(5_000);
     confirm(&mut rig, NOW - DAY_MS);
     confirm(&mut rig, NOW + DAY_MS);
-    assert_eq!((rig.state.calendar(), calendar.offset_ms()), (&calendar, DAY_MS));
+    assert_eq!((rig.state.cluster.calendar(), calendar.offset_ms()), (&calendar, DAY_MS));
     assert_eq!((rig.state.date_ms(), rig.state.time_ms()), (NOW + DAY_MS, NOW + 2 * DAY_MS));
 }

@@ -18,7 +18,7 @@ fn accepted_at(level: u16) -> MachineHarness {
 }
 
 fn accepted() -> MachineHarness {
-    accepted_at(level::COMMITMENTS)
+    accepted_at(level::SINCE.commitments)
 }
 
 fn settle(world: &mut MachineHarness) -> Reply {
@@ -26,7 +26,7 @@ fn settle(world: &mut MachineHarness) -> Reply {
 }
 
 fn set_margin(world: &mut MachineHarness, margin_blocks: BlockHeight) {
-    world.run(Command::Configure(Settings { margin_blocks, ..world.state.settings().clone() }));
+    world.run(Command::Configure(Settings { margin_blocks, ..world.state.cluster.settings().clone() }));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_restore_does_not_undo_a_cancel_that_lnd_carried_out() {
 
 #[test]
 fn an_incomplete_set_of_a_hold_invoice_fails_when_its_part_goes_on_chain() {
-    let mut world = MachineHarness::new(2).at_level(level::COMMITMENTS);
+    let mut world = MachineHarness::new(2).at_level(level::SINCE.commitments);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, half());
     assert_eq!(details(world.judge(1, on_chain(half()))), DetailsCause::OnChain);
@@ -121,7 +121,7 @@ fn an_incomplete_set_of_a_hold_invoice_fails_when_its_part_goes_on_chain() {
 
 #[test]
 fn an_invoice_created_with_its_preimage_keeps_the_settlement_preconditions() {
-    let mut world = MachineHarness::new(2).at_level(level::COMMITMENTS);
+    let mut world = MachineHarness::new(2).at_level(level::SINCE.commitments);
     world.add_waiting(1);
     world.hold(1, half());
     world.hold(2, half());
@@ -132,30 +132,36 @@ fn an_invoice_created_with_its_preimage_keeps_the_settlement_preconditions() {
 
 #[test]
 fn raising_the_level_settles_a_hold_invoice_whose_settle_request_was_pending() {
-    let mut world = accepted_at(level::CLIENTS);
+    let mut world = accepted_at(level::SINCE.clients);
     world.down(1);
     assert_eq!(settle(&mut world), GATE_CLOSED);
-    world.run(Command::raise_feature_level_to(level::COMMITMENTS));
+    world.run(Command::raise_feature_level_to(level::SINCE.commitments));
     assert_eq!((world.state_of(1), world.find(1).preimage), (InvoiceState::Settling, Some(preimage(1))));
 }
 
 #[test]
 fn the_margin_widens_once_unless_a_cltv_delta_was_small_and_no_deadline_moves() {
     for (cltv_delta, margin) in [(31, 18), (30, 6)] {
-        let mut world = accepted_at(level::WIDE_MARGIN);
-        let policy = world.state.front_node(&node(1)).unwrap().policy;
+        let mut world = accepted_at(level::SINCE.wide_margin);
+        let policy = world.state.cluster.front_node(&node(1)).unwrap().policy;
         for policy in [mux_raft::machine::model::FrontNodePolicy { scid: 99, cltv_delta, ..policy }, policy] {
             world.run(Command::PutFrontNode { node: node(1), alias: "alice".into(), policy });
         }
-        assert!(world.state.awaits_wide_margin());
+        assert!(world.state.sets().awaits_wide_margin());
         world.run(Command::WidenMargin);
         assert_eq!(
-            (world.state.settings().margin_blocks, world.state.settle_deadline_height(&hash(1))),
+            (
+                world.state.cluster.settings().margin_blocks,
+                world.state.sets().settle_deadline_height(&hash(1))
+            ),
             (margin, Some(DEADLINE))
         );
         set_margin(&mut world, 6);
         world.run(Command::WidenMargin);
-        assert_eq!((world.state.awaits_wide_margin(), world.state.narrow_margin()), (false, Some(6)));
+        assert_eq!(
+            (world.state.sets().awaits_wide_margin(), world.state.sets().narrow_margin()),
+            (false, Some(6))
+        );
         assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap(), world.state);
     }
 }
@@ -165,12 +171,12 @@ fn changing_the_margin_never_advances_the_deadline_of_an_accepted_set() {
     let mut world = accepted();
     for (margin, deadline) in [(144, DEADLINE), (20, DEADLINE), (2, DEADLINE + 4), (100, DEADLINE + 4)] {
         set_margin(&mut world, margin);
-        assert_eq!(world.state.settle_deadline_height(&hash(1)), Some(deadline), "margin {margin}");
+        assert_eq!(world.state.sets().settle_deadline_height(&hash(1)), Some(deadline), "margin {margin}");
         assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap(), world.state);
     }
     world.hold(1, whole_htlc(2, 1));
     assert_eq!(
-        world.state.settle_deadline_height(&hash(2)),
+        world.state.sets().settle_deadline_height(&hash(2)),
         Some(EXPIRY - 122),
         "a new set has the new margin"
     );

@@ -1,8 +1,8 @@
 //! The phase of the credential key.
 
 use super::*;
-use mux_raft::machine::credential_key::KeyPhase;
-use mux_raft::machine::definition::DefinitionCommand;
+use mux_raft::machine::cluster::credential_key::KeyPhase;
+use mux_raft::machine::cluster::definition::DefinitionCommand;
 
 fn phase(number: u32, fingerprint: u8, overlaps: bool) -> KeyPhase {
     KeyPhase { number, fingerprint: [fingerprint; 16], overlaps }
@@ -21,10 +21,10 @@ fn the_credential_key_only_advances_and_is_kept_in_snapshots() {
         (phase(1, 7, false), false, phase(2, 9, true)),
     ] {
         let command = Command::from(DefinitionCommand::SetCredentialKey(proposed));
-        assert_eq!((command.level(), command.is_revocation()), (level::DEFINITION, true));
+        assert_eq!((command.level(), command.is_revocation()), (level::SINCE.definition, true));
         assert_eq!(world.run(command) == Reply::Done, is_accepted, "{proposed:?}");
         let decoded = State::decode_snapshot(&world.state.for_snapshot().encode_snapshot()).unwrap();
-        assert_eq!(decoded.credential_key(), expected);
+        assert_eq!(decoded.cluster.credential_key(), expected);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The part of the cluster's definition that is in the Raft log.
 
 use super::*;
-use mux_raft::machine::definition::{
+use mux_raft::machine::cluster::definition::{
     DefinitionCommand, DefinitionRecords, Join, JoinTerms, NETWORKS_MAX, PayingTerms, Signed,
 };
 
@@ -48,7 +48,7 @@ fn remove() -> Command {
 }
 
 fn address(world: &MachineHarness) -> Option<&str> {
-    world.state.front_node_access(&node(9)).map(|access| access.endpoints[0].address.as_str())
+    world.state.cluster.front_node_access(&node(9)).map(|access| access.endpoints[0].address.as_str())
 }
 
 fn is_invalid(reply: &Reply) -> bool {
@@ -65,13 +65,13 @@ fn the_definition_needs_level_13_and_is_kept_in_snapshots() {
         DefinitionCommand::SetWebhookNetworks { networks, replaces: None },
         DefinitionCommand::Join(Box::new(join("a:1", terms(1, Some(true)), None))),
     ] {
-        let (command, before) = (Command::from(command), world.state.definition().revision);
-        assert_eq!(command.level(), level::DEFINITION);
+        let (command, before) = (Command::from(command), world.state.cluster.definition().revision);
+        assert_eq!(command.level(), level::SINCE.definition);
         assert_eq!(world.run(command), Reply::Done);
-        assert!(world.state.definition().revision > before);
+        assert!(world.state.cluster.definition().revision > before);
     }
     let decoded = State::decode_snapshot(&world.state.for_snapshot().encode_snapshot()).unwrap();
-    assert_eq!(decoded.definition(), world.state.definition());
+    assert_eq!(decoded.cluster.definition(), world.state.cluster.definition());
 }
 
 #[test]
@@ -81,9 +81,12 @@ fn an_initial_zone_does_not_replace_one_that_was_set_or_cleared() {
         let command = DefinitionCommand::SetZone { seat, zone: zone.into(), is_initial };
         assert_eq!(world.run(command.into()), Reply::Done);
     }
-    assert!(world.state.definition().zones.values().eq(["a", ""]));
+    assert!(world.state.cluster.definition().zones.values().eq(["a", ""]));
     restore(&mut world);
-    assert!(world.state.definition().zones.is_empty(), "the replicas of a restored cluster bring their own");
+    assert!(
+        world.state.cluster.definition().zones.is_empty(),
+        "the replicas of a restored cluster bring their own"
+    );
 }
 
 #[test]
@@ -101,7 +104,7 @@ fn an_initial_join_file_is_applied_once_and_never_to_a_removed_node() {
     world.run(remove());
     assert_eq!(run(&mut world, initial("second", None)), Reply::Done);
     assert_eq!(address(&world), None);
-    assert!(world.state.definition().applied_files.iter().eq(["first", "second"]));
+    assert!(world.state.cluster.definition().applied_files.iter().eq(["first", "second"]));
 }
 
 #[test]
@@ -113,7 +116,10 @@ fn a_join_that_was_prepared_before_sending_was_turned_off_is_rejected() {
     assert_eq!(world.run(off.clone().into()), Reply::Done);
     assert!(is_invalid(&run(&mut world, join("b:1", terms(3, Some(true)), Some(1)))));
     assert!(is_invalid(&world.run(off.into())));
-    assert_eq!((address(&world), world.state.definition().mac_of(&node(9))), (Some("a:1"), Some([2; 32])));
+    assert_eq!(
+        (address(&world), world.state.cluster.definition().mac_of(&node(9))),
+        (Some("a:1"), Some([2; 32]))
+    );
 }
 
 #[test]
@@ -125,7 +131,7 @@ fn a_paying_node_cannot_be_redirected_by_adding_it_even_after_its_removal() {
     assert!(is_invalid(&world.run(add("b:1"))));
     let off = DefinitionCommand::SetTerms { node: node(9), terms: terms(2, Some(false)), replaces: [1; 32] };
     assert_eq!(world.run(off.into()), Reply::Done);
-    assert!(world.state.definition().joins.is_empty());
+    assert!(world.state.cluster.definition().joins.is_empty());
     assert_eq!(world.run(add("b:1")), Reply::Done);
 }
 
@@ -144,9 +150,12 @@ fn adding_or_removing_a_node_that_cannot_pay_ends_its_terms() {
     for command in [add("b:1"), remove()] {
         let mut world = raised(1);
         run(&mut world, join("a:1", terms(1, None), None));
-        let before = world.state.definition().revision;
+        let before = world.state.cluster.definition().revision;
         assert_eq!(world.run(command), Reply::Done);
-        assert!(world.state.definition().joins.is_empty() && world.state.definition().revision > before);
+        assert!(
+            world.state.cluster.definition().joins.is_empty()
+                && world.state.cluster.definition().revision > before
+        );
     }
 }
 
@@ -164,7 +173,7 @@ fn a_rejected_definition_command_changes_nothing() {
     ] {
         assert!(matches!(world.run(command.into()), Reply::Rejected(_)));
     }
-    assert_eq!(world.state.definition(), State::default().definition());
+    assert_eq!(world.state.cluster.definition(), State::default().cluster.definition());
 }
 
 /// The proxies store these digests, so the expected values must never change. They are the SHA-256 of the tagged fields.
@@ -199,16 +208,16 @@ fn a_node_that_left_the_configuration_is_disabled_until_it_returns_and_a_late_co
     assert_eq!(set_left(1, true).level(), 14);
     for (has_left, mode) in [(true, FrontNodeMode::Disabled), (false, FrontNodeMode::Active)] {
         assert_eq!(world.run(set_left(1, has_left)), Reply::Done);
-        assert_eq!(world.state.front_node_mode(&node(1)), mode);
+        assert_eq!(world.state.cluster.front_node_mode(&node(1)), mode);
     }
     world.run(Command::SetFrontNodeDisabled { node: node(1), disabled: true });
     world.run(set_left(1, false));
-    assert_eq!(world.state.front_node_mode(&node(1)), FrontNodeMode::Disabled);
+    assert_eq!(world.state.cluster.front_node_mode(&node(1)), FrontNodeMode::Disabled);
 
     world.run(add("joined:10009"));
     world.run(set_left(9, true));
-    assert_eq!(world.state.front_node_mode(&node(9)), FrontNodeMode::Active);
+    assert_eq!(world.state.cluster.front_node_mode(&node(9)), FrontNodeMode::Active);
     world.run(set_left(1, true));
     world.run(Command::RemoveFrontNode { node: node(1), force: false });
-    assert!(world.state.definition().left_nodes.is_empty());
+    assert!(world.state.cluster.definition().left_nodes.is_empty());
 }

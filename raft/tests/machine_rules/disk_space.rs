@@ -2,7 +2,7 @@
 
 use super::applications::shared_cluster;
 use super::*;
-use mux_raft::machine::disk_space::{DiskRefusal, DiskSpaceCommand, DiskStage, Headroom, NewWork};
+use mux_raft::machine::books::disk_space::{DiskRefusal, DiskSpaceCommand, DiskStage, Headroom, NewWork};
 
 const RESERVE: u64 = 20_000;
 
@@ -13,11 +13,11 @@ fn headroom(bytes: u64) -> Headroom {
 fn measure(world: &mut MachineHarness, bytes: u64) -> DiskStage {
     assert_eq!(world.run(Command::DiskSpace(DiskSpaceCommand::Measured(headroom(bytes)))), Reply::Done);
     world.assert_snapshot_is_complete();
-    world.state.disk_stage()
+    world.state.books.disk_stage()
 }
 
 fn refusal(world: &MachineHarness, work: NewWork, owner: u8) -> Option<DiskRefusal> {
-    world.state.disk_refusal(work, Some(app(owner)))
+    world.state.books.disk_refusal(work, Some(app(owner)))
 }
 
 #[test]
@@ -34,15 +34,18 @@ fn a_disk_stage_begins_at_its_threshold_and_ends_with_hysteresis() {
         (104_999, DiskStage::Shares),
         (105_000, DiskStage::Normal),
     ] {
-        let is_change = stage != world.state.disk_stage();
-        assert!(!is_change || world.state.is_disk_measurement_due(headroom(bytes)), "{bytes}");
+        let is_change = stage != world.state.books.disk_stage();
+        assert!(!is_change || world.state.books.is_disk_measurement_due(headroom(bytes)), "{bytes}");
         assert_eq!(measure(&mut world, bytes), stage, "{bytes}");
-        assert!(!world.state.is_disk_measurement_due(headroom(bytes)), "{bytes}");
-        let refused = |work| world.state.disk_refusal(work, None).is_some();
+        assert!(!world.state.books.is_disk_measurement_due(headroom(bytes)), "{bytes}");
+        let refused = |work| world.state.books.disk_refusal(work, None).is_some();
         assert_eq!(refused(NewWork::Record), stage >= DiskStage::NoRecords);
         assert_eq!(refused(NewWork::IncomingPayment), stage == DiskStage::NoPayments);
     }
-    assert!(!world.state.is_disk_measurement_due(headroom(9_000_000)), "the normal stage needs no entries");
+    assert!(
+        !world.state.books.is_disk_measurement_due(headroom(9_000_000)),
+        "the normal stage needs no entries"
+    );
 }
 
 #[test]
@@ -62,7 +65,7 @@ fn on_low_disk_space_an_application_is_refused_past_its_share_and_earlier_use_is
     assert_eq!(refusal(&world, NewWork::IncomingPayment, 1), None, "its invoices can still be paid");
     world.add_owned(2, 250, InvoiceKind::Stored);
     assert_eq!(refusal(&world, NewWork::Record, 2), None);
-    assert_eq!(world.state.disk_refusal(NewWork::Record, None), None);
+    assert_eq!(world.state.books.disk_refusal(NewWork::Record, None), None);
 
     assert_eq!(measure(&mut world, 65_000), DiskStage::Shares);
     assert_eq!(refusal(&world, NewWork::Record, 1), Some(DiskRefusal::Share));
@@ -117,9 +120,9 @@ fn disk_space_for_the_final_record_of_a_stored_invoice_is_owed_until_it_is_writt
     long.payment_request = "x".repeat(3_000);
     world.run(Command::AddInvoice(Box::new(long)));
     world.add(2, InvoiceKind::Stored, 1000);
-    assert!(world.state.disk_owed_bytes() > 6_000);
+    assert!(world.state.books.disk_owed_bytes() > 6_000);
     world.cancel(1, CancelScope::Invoice);
-    assert!((1..3_000).contains(&world.state.disk_owed_bytes()));
+    assert!((1..3_000).contains(&world.state.books.disk_owed_bytes()));
     world.cancel(2, CancelScope::Invoice);
-    assert_eq!(world.state.disk_owed_bytes(), 0);
+    assert_eq!(world.state.books.disk_owed_bytes(), 0);
 }

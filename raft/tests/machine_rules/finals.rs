@@ -50,14 +50,14 @@ fn a_lost_part_makes_it_partial_even_if_the_rest_covers_the_amount() {
 fn a_repeated_final_resolution_is_counted_once_and_a_contradicting_one_raises_an_alarm() {
     let mut world = settling();
     world.end(1, 0, FinalOutcome::Settled);
-    let sequence = world.state.event_sequence();
+    let sequence = world.state.receiving.event_sequence();
     world.end(1, 0, FinalOutcome::Settled);
     world.end(1, 0, FinalOutcome::Unconfirmed);
     assert_eq!(world.invoice(1).received_msat, Msat(400));
-    assert_eq!(world.state.event_sequence(), sequence);
+    assert_eq!(world.state.receiving.event_sequence(), sequence);
     world.end(1, 0, FinalOutcome::Failed);
     assert_eq!(world.alarms, [Alarm::ContradictingFinal(key(1, 0))]);
-    assert_eq!(world.state.htlc(&key(1, 0)).unwrap().final_state, FinalState::Settled);
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)).unwrap().final_state, FinalState::Settled);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn an_accepted_set_of_an_expired_invoice_that_loses_a_part_expires() {
 fn a_decided_htlc_that_lnd_failed_keeps_its_decision_and_can_still_settle_on_chain() {
     let mut world = settling();
     world.end(1, 0, FinalOutcome::FailedByLnd);
-    assert!(world.state.htlc(&key(1, 0)).unwrap().gone);
+    assert!(world.state.receiving.htlc(&key(1, 0)).unwrap().gone);
     assert_eq!(world.state_of(1), InvoiceState::Settling);
     assert_eq!(world.judge(1, on_chain(part(1, 0, 400, 1000))), Verdict::Settle);
     world.end(1, 0, FinalOutcome::Settled);
@@ -153,7 +153,7 @@ fn an_htlc_settled_without_a_decision_raises_an_alarm_is_retained_and_is_not_cre
     assert_eq!(world.alarms.len(), 2, "the alarm is raised only once");
     world.up(1, 1, 50);
     world.blocks(EXPIRY + 1000);
-    let keys: Vec<_> = world.state.unexpected_settles().map(|htlc| htlc.key).collect();
+    let keys: Vec<_> = world.state.receiving.unexpected_settles().map(|htlc| htlc.key).collect();
     assert_eq!(keys, [key(1, 0), key(2, 0)], "never pruned");
 }
 
@@ -200,11 +200,11 @@ fn a_late_settle_report_from_lnd_resolves_an_unconfirmed_htlc() {
 fn a_decided_htlc_becomes_unconfirmed_more_than_144_blocks_after_its_expiry() {
     let mut world = settling();
     world.blocks(EXPIRY + 144);
-    assert_eq!(world.state.htlc(&key(1, 0)).unwrap().final_state, FinalState::Open);
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)).unwrap().final_state, FinalState::Open);
     world.blocks(EXPIRY + 145);
-    assert_eq!(world.state.htlc(&key(1, 0)).unwrap().final_state, FinalState::Unconfirmed);
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)).unwrap().final_state, FinalState::Unconfirmed);
     assert_eq!(world.alarms, [Alarm::Unconfirmed(key(1, 0)), Alarm::Unconfirmed(key(2, 0))]);
-    assert_eq!(world.state.unresolved_htlcs(&node(1)).count(), 1);
+    assert_eq!(world.state.receiving.unresolved_htlcs(&node(1)).count(), 1);
     world.run(Command::ResolveHtlc { key: key(1, 0), settled: false });
     world.run(Command::ResolveHtlc { key: key(2, 0), settled: true });
     assert_eq!((world.state_of(1), world.invoice(1).received_msat), (InvoiceState::Partial, Msat(600)));

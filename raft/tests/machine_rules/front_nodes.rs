@@ -33,9 +33,9 @@ fn is_invalid(reply: &Reply) -> bool {
 fn a_node_added_at_run_time_has_its_connection_details_in_the_replicated_state() {
     let mut world = world(1);
     assert_eq!(world.run(put(9, "carol", 900)), Reply::Done);
-    assert_eq!(world.state.front_node_access(&node(9)), Some(&access()));
-    assert_eq!(world.state.front_node(&node(9)).unwrap().policy, policy(900));
-    assert_eq!(world.state.front_node_access(&node(1)), None, "node 1 is only in the config files");
+    assert_eq!(world.state.cluster.front_node_access(&node(9)), Some(&access()));
+    assert_eq!(world.state.cluster.front_node(&node(9)).unwrap().policy, policy(900));
+    assert_eq!(world.state.cluster.front_node_access(&node(1)), None, "node 1 is only in the config files");
     let restored = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
     assert_eq!(restored, world.state, "snapshots include the added node");
     assert!(is_invalid(&world.run(put(8, "carol", 901))), "aliases are unique");
@@ -44,20 +44,20 @@ fn a_node_added_at_run_time_has_its_connection_details_in_the_replicated_state()
     let command =
         Command::PutFrontNodeAccess { node: node(8), alias: "d".into(), policy: policy(902), access };
     assert!(is_invalid(&world.run(command)), "the entry size is limited");
-    assert!(world.state.front_node(&node(8)).is_none());
+    assert!(world.state.cluster.front_node(&node(8)).is_none());
 }
 
 #[test]
 fn a_disabled_node_gets_no_new_invoices_and_still_receives() {
     let mut world = world(2);
     let healthy = |world: &MachineHarness| {
-        world.state.healthy_front_nodes().map(|front| front.node).collect::<Vec<_>>()
+        world.state.nodes().healthy_front_nodes().map(|front| front.node).collect::<Vec<_>>()
     };
     assert_eq!(healthy(&world).len(), 2);
     world.run(Command::SetFrontNodeDisabled { node: node(1), disabled: true });
     assert_eq!(healthy(&world), [node(2)]);
-    assert_eq!(world.state.active_front_nodes().count(), 1);
-    assert!(world.state.is_link_live(&node(1)));
+    assert_eq!(world.state.cluster.active_front_nodes().count(), 1);
+    assert!(world.state.nodes().is_link_live(&node(1)));
     world.hold(1, whole_htlc(1, 0));
     world.settle(1);
     assert_eq!(world.verdict(1, 0), Some(Verdict::Settle), "existing invoices can still be paid");
@@ -70,18 +70,18 @@ fn removing_a_node_with_unresolved_htlcs_needs_force() {
     let mut world = MachineHarness::new(2).at_level(2);
     world.hold(1, whole_htlc(1, 0));
     assert!(is_invalid(&world.run(remove(1, false))));
-    assert!(world.state.front_node(&node(1)).is_some());
+    assert!(world.state.cluster.front_node(&node(1)).is_some());
     assert_eq!(world.run(remove(1, true)), Reply::Done);
-    assert!(world.state.front_node(&node(1)).is_none());
-    assert_eq!(world.state.unresolved_htlcs(&node(1)).count(), 1, "the HTLC is kept");
+    assert!(world.state.cluster.front_node(&node(1)).is_none());
+    assert_eq!(world.state.receiving.unresolved_htlcs(&node(1)).count(), 1, "the HTLC is kept");
     // The HTLC is never replayed, so it cannot settle. It fails when the other node's height reaches its deadline.
     world.settle_with(1, None, None, true);
     assert_eq!(world.verdict(1, 0), None);
-    let height = world.state.settle_deadline_height(&hash(1)).unwrap();
+    let height = world.state.sets().settle_deadline_height(&hash(1)).unwrap();
     world.blocks(height);
     assert!(matches!(world.verdict(1, 0), Some(Verdict::Fail(_))));
     world.blocks(height + 200);
-    assert_eq!(world.state.htlcs_of(&node(1)).count(), 0, "the HTLC is pruned after its expiry");
+    assert_eq!(world.state.receiving.htlcs_of(&node(1)).count(), 0, "the HTLC is pruned after its expiry");
 }
 
 const REMOVED: Verdict = Verdict::Fail(FailReason::Temporary { cause: TemporaryCause::FrontNodeRemoved });
@@ -130,7 +130,7 @@ fn a_decided_htlc_of_a_removed_node_stays_unresolved_until_an_operator_resolves_
     assert_eq!(world.run(remove(1, true)), Reply::Done);
     assert_eq!((world.verdict(1, 5), world.state_of(5)), (Some(Verdict::Settle), InvoiceState::Settling));
     assert_eq!(
-        world.state.unresolved_htlcs(&node(1)).count(),
+        world.state.receiving.unresolved_htlcs(&node(1)).count(),
         1,
         "the HTLC is listed until an operator resolves it"
     );
@@ -170,7 +170,7 @@ fn sets_left_by_a_removal_at_level_2_fail_when_the_level_rises() {
 #[test]
 fn commands_for_a_removed_node_are_rejected_and_its_virtual_scid_is_never_reused() {
     let mut world = world(2);
-    let scid = world.state.front_node(&node(1)).unwrap().policy.scid;
+    let scid = world.state.cluster.front_node(&node(1)).unwrap().policy.scid;
     assert_eq!(world.run(remove(1, false)), Reply::Done);
     assert_eq!(world.run(remove(1, false)), rejected(Rejection::UnknownFrontNode(node(1))));
     assert_eq!(world.up(1, 1, 77), rejected(Rejection::NotAssigned));
@@ -179,8 +179,8 @@ fn commands_for_a_removed_node_are_rejected_and_its_virtual_scid_is_never_reused
     let config = Command::PutFrontNode { node: node(1), alias: "a".into(), policy: policy(scid + 1000) };
     assert!(is_invalid(&world.run(config)), "the config file does not re-add a removed node");
     assert!(is_invalid(&world.run(put(9, "carol", scid))), "the virtual scid is never reused");
-    assert_eq!(world.state.front_nodes().count(), 1);
-    assert_eq!(world.state.all_front_nodes().count(), 2);
+    assert_eq!(world.state.cluster.front_nodes().count(), 1);
+    assert_eq!(world.state.cluster.all_front_nodes().count(), 2);
 }
 
 #[test]
@@ -191,5 +191,8 @@ fn a_re_added_node_continues_its_session_numbers() {
     assert_eq!(world.run(put(1, "again", 1_000)), Reply::Done);
     world.assign(1, 1);
     assert_eq!(world.up(1, 1, 78), Reply::Session(session + 1));
-    assert!(world.state.front_node(&node(1)).unwrap().former_policies.len() == 1, "the old policy is kept");
+    assert!(
+        world.state.cluster.front_node(&node(1)).unwrap().former_policies.len() == 1,
+        "the old policy is kept"
+    );
 }

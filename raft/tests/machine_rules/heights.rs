@@ -3,11 +3,17 @@
 use super::*;
 
 fn flagged(world: &MachineHarness) -> Vec<u8> {
-    world.state.front_nodes().filter(|front| front.height_flagged).map(|front| front.node.0[0]).collect()
+    world
+        .state
+        .cluster
+        .front_nodes()
+        .filter(|front| front.height_flagged)
+        .map(|front| front.node.0[0])
+        .collect()
 }
 
 fn healthy(world: &MachineHarness) -> Vec<u8> {
-    world.state.healthy_front_nodes().map(|front| front.node.0[0]).collect()
+    world.state.nodes().healthy_front_nodes().map(|front| front.node.0[0]).collect()
 }
 
 #[test]
@@ -17,7 +23,7 @@ fn a_node_that_reports_a_height_10_000_blocks_too_high_fails_only_its_own_htlcs(
     world.hold(1, part(2, 0, 500, 1000));
     world.report(3, HEIGHT + 10_000);
     assert_eq!((flagged(&world), healthy(&world)), (vec![3], vec![1, 2]));
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT));
+    assert_eq!(world.state.nodes().height_for(&node(1)), Some(HEIGHT));
     assert_eq!(
         world.fail_of(3, 0),
         DetailsCause::Deadline,
@@ -48,7 +54,7 @@ fn htlcs_of_a_stalled_node_are_checked_against_the_height_of_the_other_nodes() {
     for height in [HEIGHT + 6, HEIGHT + 7] {
         world.report(1, height);
         world.report(2, height);
-        assert_eq!(world.state.height_for(&node(3)), Some(height));
+        assert_eq!(world.state.nodes().height_for(&node(3)), Some(height));
         assert_eq!(flagged(&world).is_empty(), height == HEIGHT + 6);
     }
     assert_eq!(temporary(world.judge(3, whole_htlc(2, 1))), TemporaryCause::NoHeight);
@@ -66,7 +72,7 @@ fn the_higher_height_applies_when_two_nodes_disagree() {
     let mut world = MachineHarness::auto(2);
     world.report(2, HEIGHT + 100);
     assert_eq!(flagged(&world), Vec::<u8>::new());
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT + 100));
+    assert_eq!(world.state.nodes().height_for(&node(1)), Some(HEIGHT + 100));
     assert_eq!(details(world.judge(1, whole_htlc(1, 0))), DetailsCause::TooSoon);
 }
 
@@ -75,7 +81,7 @@ fn the_median_of_an_even_number_of_heights_is_the_upper_middle_value() {
     let mut world = MachineHarness::new(4);
     world.report(3, HEIGHT + 2);
     world.report(4, HEIGHT + 2);
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT + 2));
+    assert_eq!(world.state.nodes().height_for(&node(1)), Some(HEIGHT + 2));
 }
 
 #[test]
@@ -83,7 +89,7 @@ fn a_height_may_drop_in_a_reorganisation() {
     let mut world = MachineHarness::new(1);
     world.report(1, HEIGHT + 2);
     world.report(1, HEIGHT + 1);
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT + 1));
+    assert_eq!(world.state.nodes().height_for(&node(1)), Some(HEIGHT + 1));
 }
 
 #[test]
@@ -91,16 +97,16 @@ fn stale_and_unsynced_tips_are_not_in_the_median() {
     let mut world = MachineHarness::new(3);
     world.report(1, HEIGHT + 3);
     world.report(2, HEIGHT + 3);
-    assert_eq!(world.state.height_for(&node(3)), Some(HEIGHT + 3));
+    assert_eq!(world.state.nodes().height_for(&node(3)), Some(HEIGHT + 3));
     world.report_with(1, Some(HEIGHT + 3), false, &[]);
     world.report_with(2, Some(HEIGHT + 3), false, &[]);
-    assert_eq!(world.state.height_for(&node(3)), Some(HEIGHT));
+    assert_eq!(world.state.nodes().height_for(&node(3)), Some(HEIGHT));
     assert_eq!(healthy(&world), [3]);
     for _ in 0..61 {
         world.silence(1000);
         world.report(3, HEIGHT);
     }
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT + 3), "its last height still counts");
+    assert_eq!(world.state.nodes().height_for(&node(1)), Some(HEIGHT + 3), "its last height still counts");
 }
 
 #[test]
@@ -111,8 +117,8 @@ fn a_reported_height_becomes_stale_after_a_minute_of_log_time() {
         world.silence(1000);
         world.report(1, HEIGHT);
     }
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT + 3));
+    assert_eq!(world.state.nodes().height_for(&node(1)), Some(HEIGHT + 3));
     world.silence(1000);
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT));
-    assert_eq!(world.state.height_for(&NodePubkey([9; 33])), None);
+    assert_eq!(world.state.nodes().height_for(&node(1)), Some(HEIGHT));
+    assert_eq!(world.state.nodes().height_for(&NodePubkey([9; 33])), None);
 }

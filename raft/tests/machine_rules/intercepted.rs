@@ -45,8 +45,8 @@ fn a_known_circuit_key_with_another_payment_hash_keeps_its_record() {
     let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 500, 1000));
     world.hold(1, part(2, 0, 500, 1000));
-    assert_eq!(world.state.htlc(&key(1, 0)).unwrap().hash, hash(1));
-    assert!(world.state.invoice(&hash(2)).is_none());
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)).unwrap().hash, hash(1));
+    assert!(world.state.receiving.invoice(&hash(2)).is_none());
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn an_undecided_htlc_replayed_as_on_chain_fails_its_set() {
     assert_eq!(details(world.judge(2, on_chain(part(1, 0, 500, 1000)))), DetailsCause::OnChain);
     assert_eq!(world.fail_of(1, 0), DetailsCause::SetOnChain);
     assert_eq!(world.state_of(1), InvoiceState::Open);
-    assert!(world.state.htlc(&key(2, 0)).unwrap().on_chain);
+    assert!(world.state.receiving.htlc(&key(2, 0)).unwrap().on_chain);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn parts_through_two_front_nodes_create_one_stateless_invoice() {
     let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 500, 1000));
     assert_eq!(world.judge(2, part(1, 0, 500, 1000)), Verdict::Settle);
-    assert_eq!(world.state.invoices_after(0).count(), 1);
+    assert_eq!(world.state.receiving.invoices_after(0).count(), 1);
     assert_eq!(world.invoice(1).add_index, 1);
 }
 
@@ -274,7 +274,10 @@ fn a_channel_holds_a_limited_number_of_undecided_htlcs() {
     let mut elsewhere = part(3, 3, 100, 1000);
     elsewhere.chan_id = 8;
     world.hold(1, elsewhere);
-    assert_eq!((world.state.held_count(&node(1)), world.state.held_on_channel(&node(1), 7)), (3, 2));
+    assert_eq!(
+        (world.state.receiving.held_count(&node(1)), world.state.receiving.held_on_channel(&node(1), 7)),
+        (3, 2)
+    );
     world.end(1, 0, FinalOutcome::FailedByLnd);
     world.hold(1, part(3, 4, 100, 1000));
 }
@@ -285,7 +288,7 @@ fn an_entry_with_too_many_htlcs_or_final_resolutions_is_rejected() {
     let htlcs = (0..17).map(|htlc_id| part(1, htlc_id, 1, 1000)).collect();
     let reply = world.run(Command::OfferHtlcs { node: node(1), session: 1, offers: htlcs });
     assert!(matches!(reply, Reply::Rejected(Rejection::Invalid(_))));
-    assert_eq!(world.state.htlcs_of(&node(1)).count(), 0);
+    assert_eq!(world.state.receiving.htlcs_of(&node(1)).count(), 0);
     let outcome = FinalOutcome::Failed;
     let finals = (0..65).map(|htlc_id| HtlcFinal { chan_id: 7, htlc_id, outcome }).collect();
     let reply = world.run(Command::HtlcFinals { node: node(1), finals });

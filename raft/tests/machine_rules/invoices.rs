@@ -36,7 +36,7 @@ fn a_repeated_request_id_gets_the_first_reply_without_effect_for_a_day() {
     assert_eq!(world.run_as(id, add(1)), Reply::InvoiceAdded { add_index: 1 });
     // A client's retry through another replica may contain a different invoice.
     assert_eq!(world.run_as(id, add(2)), Reply::InvoiceAdded { add_index: 1 });
-    assert!(world.state.invoice(&hash(2)).is_none());
+    assert!(world.state.receiving.invoice(&hash(2)).is_none());
     world.pass(86_400_000);
     assert_eq!(world.run_as(id, add(1)), Reply::InvoiceAdded { add_index: 1 });
     world.pass(1000);
@@ -107,7 +107,7 @@ fn cancelling_an_unseen_stateless_invoice_leaves_a_tombstone_that_fails_its_htlc
     assert_eq!(world.cancel(1, unseen(1)), Reply::Done);
     assert_eq!(world.cancel(1, unseen(1)), Reply::Done);
     assert_eq!(details(world.judge(1, whole_htlc(1, 0))), DetailsCause::Canceled);
-    assert_eq!(world.state.invoices_after(0).count(), 0, "a tombstone has no add_index");
+    assert_eq!(world.state.receiving.invoices_after(0).count(), 0, "a tombstone has no add_index");
     assert_eq!(world.add(2, InvoiceKind::Stored, 1), Reply::InvoiceAdded { add_index: 1 }, "no gap");
 }
 
@@ -133,5 +133,8 @@ fn invoices_are_counted_by_state() {
     let counts: Vec<_> = world.state.invoice_counts().iter().map(|(state, count)| (*state, *count)).collect();
     use InvoiceState::*;
     assert_eq!(counts, [(Open, 1), (Accepted, 1), (Settling, 1), (Canceled, 1)]);
-    assert_eq!(world.state.accepted_sets().map(|invoice| invoice.hash).collect::<Vec<_>>(), [hash(3)]);
+    assert_eq!(
+        world.state.receiving.accepted_sets().map(|invoice| invoice.hash).collect::<Vec<_>>(),
+        [hash(3)]
+    );
 }

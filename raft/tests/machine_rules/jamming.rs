@@ -4,8 +4,8 @@ use crate::bolt12_offers::propose_for;
 use crate::support::*;
 use mux_raft::machine::State;
 use mux_raft::machine::command::*;
+use mux_raft::machine::model::reply::*;
 use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
 
 const GAVE_WAY: Option<Verdict> = Some(Verdict::Fail(FailReason::MppTimeout));
 const SETTLE: Option<Verdict> = Some(Verdict::Settle);
@@ -19,7 +19,7 @@ fn cluster(slots: u16) -> MachineHarness {
 }
 
 fn held(world: &MachineHarness) -> u32 {
-    world.state.held_on_channel(&node(1), 7)
+    world.state.receiving.held_on_channel(&node(1), 7)
 }
 
 /// Restores the state as from a backup, and reconnects both front nodes.
@@ -82,7 +82,7 @@ fn a_cancel_or_the_expiry_fails_all_competing_sets() {
         assert_eq!(world.fail_of(1, htlc_id), DetailsCause::Canceled);
         assert_eq!(world.fail_of(2, htlc_id), DetailsCause::Expired);
     }
-    assert_eq!(world.state.competing_sets().count(), 0);
+    assert_eq!(world.state.receiving.competing_sets().count(), 0);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn incomplete_sets_get_at_most_half_of_the_slots_and_complete_payments_still_set
         for (invoice, htlc_id) in (30..).zip(2_000..).take((share - held(&world)) as usize) {
             world.hold(1, part(invoice, htlc_id, 1, 1000));
         }
-        assert_eq!(world.state.channels_under_pressure(&node(1)), 1);
+        assert_eq!(world.state.sets().channels_under_pressure(&node(1)), 1);
         assert_eq!(world.judge(1, whole_htlc(1, 0)), Verdict::Settle);
         assert_eq!(held(&world), share, "a complete payment displaces nothing");
         (1..4).for_each(|htlc_id| world.hold(1, part(2, htlc_id, 250, 1000)));
@@ -192,7 +192,7 @@ fn unpaid_blinded_parts_stay_within_the_share_and_the_offer_is_still_paid() {
     assert_eq!((held(&world), world.verdict(1, 1)), (2, GAVE_WAY));
     propose_for(&mut world, 1, part(4, 5, 500, 1000));
     assert_eq!([2, 4, 5].map(|htlc_id| world.verdict(1, htlc_id)), [None, SETTLE, SETTLE]);
-    assert!(world.invoice(4).offer_payment().is_some());
+    assert!(world.invoice(4).offer_payment.is_some());
     world.pass(60_000);
     assert_eq!(world.verdict(1, 2), GAVE_WAY);
 }

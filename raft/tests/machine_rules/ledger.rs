@@ -5,9 +5,9 @@ use super::*;
 use mux_raft::archive::Archive as _;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::applications::ApplicationCommand;
-use mux_raft::machine::clock::ClockCommand;
-use mux_raft::machine::ledger::{LedgerRow, RowKind, Totals};
-use mux_raft::machine::recovery::Takeover;
+use mux_raft::machine::books::ledger::{LedgerRow, RowKind, Totals};
+use mux_raft::machine::cluster::clock::ClockCommand;
+use mux_raft::machine::restore::Takeover;
 use mux_raft::machine::sending::*;
 use std::ops::Range;
 
@@ -87,7 +87,7 @@ fn busy_cluster(feature_level: u16) -> MachineHarness {
         }
         world.time_ms += 1;
     }
-    assert!(world.state.first_event_in_memory() > 1);
+    assert!(world.state.receiving.first_event_in_memory() > 1);
     world
 }
 
@@ -107,12 +107,12 @@ fn age(world: &mut MachineHarness) {
 
 fn prune(world: &mut MachineHarness) {
     age(world);
-    world.archive.forget(world.state.archive_tip()).unwrap();
+    world.archive.forget(world.state.books.archive_tip()).unwrap();
 }
 
 #[test]
 fn rows_and_totals_stay_the_same_through_retention_and_the_removal_of_an_application() {
-    let mut world = busy_cluster(level::LEDGER);
+    let mut world = busy_cluster(level::SINCE.ledger);
     let (before, period) = (rows(&world), NOW + 300..NOW + 900);
     let own = totals(&world, scope_of(1), &period);
     assert_eq!(own.0.keys().collect::<Vec<_>>(), [&(Some(app(1)), Some(node(1)))]);
@@ -128,16 +128,16 @@ fn rows_and_totals_stay_the_same_through_retention_and_the_removal_of_an_applica
 
 #[test]
 fn an_upgrade_books_all_earlier_payments_before_retention_removes_any() {
-    let mut world = busy_cluster(level::APPLICATIONS);
+    let mut world = busy_cluster(level::SINCE.applications);
     assert!(world.state.ledger().is_none());
-    world = world.at_level(level::LEDGER);
+    world = world.at_level(level::SINCE.ledger);
     world.run(Command::Tick);
     assert!(world.state.ledger().is_none() && world.state.has_backlog());
     world.assert_snapshot_is_complete();
 
     receive(&mut world, 1, 1_200);
     prune(&mut world);
-    let mut expected = busy_cluster(level::LEDGER);
+    let mut expected = busy_cluster(level::SINCE.ledger);
     receive(&mut expected, 1, 1_200);
     assert!(rows(&world) == rows(&expected));
     assert_eq!(world.state.ledger().unwrap().pruned_until_ms(Scope::Cluster), None);
@@ -145,9 +145,9 @@ fn an_upgrade_books_all_earlier_payments_before_retention_removes_any() {
 
 #[test]
 fn a_replica_whose_archive_is_ahead_books_the_same_backlog() {
-    let mut world = busy_cluster(level::APPLICATIONS);
+    let mut world = busy_cluster(level::SINCE.applications);
     let end = begin_sending(&mut world, preimage(1), "lnbc2");
-    world = world.at_level(level::LEDGER);
+    world = world.at_level(level::SINCE.ledger);
     let (mut behind, applied) = (world.state.clone(), world.log.len());
     world.run(Command::Tick);
     sending(&mut world, end);
@@ -160,10 +160,10 @@ fn a_replica_whose_archive_is_ahead_books_the_same_backlog() {
 
 #[test]
 fn an_invoice_that_was_pruned_before_the_upgrade_keeps_its_amount_and_owner_and_is_reported() {
-    let mut world = with_budget(level::APPLICATIONS);
+    let mut world = with_budget(level::SINCE.applications);
     receive(&mut world, 1, 1);
     prune(&mut world);
-    world = world.at_level(level::LEDGER);
+    world = world.at_level(level::SINCE.ledger);
     world.run(Command::Tick);
     assert_eq!(totals(&world, scope_of(1), &(NOW..NOW + 1)).0[&(Some(app(1)), None)].received_msat, 1_000);
     let ledger = world.state.ledger().unwrap();
@@ -174,7 +174,7 @@ fn an_invoice_that_was_pruned_before_the_upgrade_keeps_its_amount_and_owner_and_
 #[test]
 fn both_sides_of_a_payment_to_the_cluster_are_marked_but_those_of_a_swap_are_not() {
     for (request, is_sent_first) in [("lnbc1", true), ("lnbc1", false), ("lnbc2", true), ("lnbc2", false)] {
-        let mut world = with_budget(level::LEDGER);
+        let mut world = with_budget(level::SINCE.ledger);
         world.add(1, InvoiceKind::Hold, 1000);
         let end = begin_sending(&mut world, preimage(1), request);
         world.hold(1, of_kind(InvoiceKind::Hold, whole_htlc(1, 1)));
@@ -191,7 +191,7 @@ fn both_sides_of_a_payment_to_the_cluster_are_marked_but_those_of_a_swap_are_not
 
 #[test]
 fn an_invoice_that_an_outsider_pays_is_not_internal_once_the_clusters_own_payment_has_failed() {
-    let mut world = with_budget(level::LEDGER);
+    let mut world = with_budget(level::SINCE.ledger);
     begin_sending(&mut world, preimage(1), "lnbc1");
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
@@ -203,7 +203,7 @@ fn an_invoice_that_an_outsider_pays_is_not_internal_once_the_clusters_own_paymen
 #[test]
 fn a_payment_that_a_reconciliation_ends_has_its_nodes_time_between_the_first_backup_and_the_present() {
     for (settled_ms, expected_ms) in [(NOW + 5, NOW + 5), (NOW - 5, NOW), (u64::MAX, NOW + HOUR_MS)] {
-        let mut world = with_budget(level::LEDGER);
+        let mut world = with_budget(level::SINCE.ledger);
         let end = begin_sending(&mut world, preimage(1), "lnbc2");
         restore(&mut world);
         world.state.begin_lineage(Takeover::default());
@@ -214,13 +214,13 @@ fn a_payment_that_a_reconciliation_ends_has_its_nodes_time_between_the_first_bac
             assert_eq!(world.run(command), Reply::Done);
         }
         assert_eq!(net_msat(&world, &(expected_ms..expected_ms + 1)), -503);
-        assert_eq!(world.state.recovered_payment_ms(&hash(1)), Some(expected_ms));
+        assert_eq!(world.state.books.recovered_payment_ms(&hash(1)), Some(expected_ms));
     }
 }
 
 #[test]
 fn a_payment_that_ends_after_the_reconciliation_changes_no_earlier_period() {
-    let mut world = with_budget(level::LEDGER);
+    let mut world = with_budget(level::SINCE.ledger);
     let end = begin_sending(&mut world, preimage(1), "lnbc2");
     restore(&mut world);
     let delayed = world.state.attempt_end(end, None, Some(NOW + 5));
@@ -255,7 +255,7 @@ fn a_settled_part_of_a_hold_invoice_that_is_canceled_later_leaves_the_earlier_pe
 
 #[test]
 fn totals_follow_the_dates_after_a_correction_of_the_time() {
-    let mut world = with_budget(level::LEDGER);
+    let mut world = with_budget(level::SINCE.ledger);
     receive(&mut world, 1, 1);
     world.run(Command::Clock(ClockCommand::Confirm { date_ms: NOW - HOUR_MS }));
     (2..=3).for_each(|number| receive(&mut world, 1, number));

@@ -2,7 +2,7 @@
 
 use super::*;
 use mux_raft::machine::SnapshotError;
-use mux_raft::machine::archive::EmptyArchive;
+use mux_raft::machine::model::archive::EmptyArchive;
 
 fn tick(time_ms: u64) -> Envelope {
     Envelope { format: COMMAND_FORMAT, time_ms, request_id: None, command: Command::Tick }
@@ -76,11 +76,11 @@ fn event_sequence_numbers_are_contiguous_and_readable_from_any_position() {
         world.hold(1, whole_htlc(invoice, u64::from(invoice)));
         world.settle(invoice);
     }
-    let all: Vec<_> = world.state.events_after(0).map(|event| event.sequence).collect();
-    assert_eq!(all, (1..=world.state.event_sequence()).collect::<Vec<_>>());
+    let all: Vec<_> = world.state.receiving.events_after(0).map(|event| event.sequence).collect();
+    assert_eq!(all, (1..=world.state.receiving.event_sequence()).collect::<Vec<_>>());
     for from in 0..=all.len() as u64 + 1 {
-        let first = world.state.events_after(from).next().map(|event| event.sequence);
-        assert_eq!(first, Some(from + 1).filter(|next| *next <= world.state.event_sequence()));
+        let first = world.state.receiving.events_after(from).next().map(|event| event.sequence);
+        assert_eq!(first, Some(from + 1).filter(|next| *next <= world.state.receiving.event_sequence()));
     }
 }
 
@@ -89,7 +89,7 @@ fn events_carry_the_state_after_the_change() {
     let mut world = MachineHarness::new(1);
     world.hold(1, whole_htlc(1, 0));
     world.cancel(1, CancelScope::Invoice);
-    let states: Vec<_> = world.state.events_after(0).map(|event| event.state).collect();
+    let states: Vec<_> = world.state.receiving.events_after(0).map(|event| event.state).collect();
     use InvoiceState::*;
     assert_eq!(states, [Open, Open, Accepted, Canceled, Canceled]);
 }
@@ -191,7 +191,7 @@ fn only_a_log_time_gap_of_more_than_five_seconds_starts_a_grace_period() {
         let mut world = MachineHarness::new(1);
         world.time_ms += gap_ms;
         world.run(Command::Tick);
-        assert_eq!(world.state.grace_until_ms(), grace_until_ms);
+        assert_eq!(world.state.receiving.grace_until_ms(), grace_until_ms);
     }
 }
 
@@ -221,6 +221,6 @@ fn a_retired_replica_is_remembered_from_level_2_on() {
     assert_eq!(world.run(Command::RetireReplica { replica: 3 }), Reply::Done);
     assert_eq!(world.run(Command::RetireReplica { replica: 3 }), Reply::Done);
     let read = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
-    assert!(read.retired_replicas().iter().eq(&[3]));
+    assert!(read.cluster.members.retired_replicas().iter().eq(&[3]));
     assert_eq!(Command::RetireReplica { replica: 3 }.needs_level(), 2);
 }

@@ -47,8 +47,8 @@ mod undetermined;
 mod unpaid_archive;
 
 use mux_raft::machine::command::*;
+use mux_raft::machine::model::reply::*;
 use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
 use mux_raft::machine::{FatalApply, LogPosition, ObstacleCause, State, level};
 use mux_raft::types::*;
 use support::*;
@@ -84,6 +84,6 @@ fn connect(world: &mut MachineHarness, number: u8) {
 
 /// Returns the first unmet settlement precondition of the invoice's accepted set.
 fn obstacle(world: &MachineHarness, invoice: u8) -> Option<ObstacleCause> {
-    let report = world.state.gate_report(&hash(invoice)).unwrap();
+    let report = world.state.sets().gate_report(&hash(invoice)).unwrap();
     report.obstacles.first().map(|obstacle| obstacle.cause)
 }

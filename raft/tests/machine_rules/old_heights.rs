@@ -5,11 +5,11 @@ use super::*;
 /// Advances time while all links keep reporting, but the nodes in `numbers` report no height.
 fn blind(world: &mut MachineHarness, numbers: &[u8], ms: LogTimeMs) {
     let end_ms = world.time_ms + ms;
-    let fronts: Vec<_> = world.state.front_nodes().map(|front| front.node.0[0]).collect();
+    let fronts: Vec<_> = world.state.cluster.front_nodes().map(|front| front.node.0[0]).collect();
     while world.time_ms < end_ms {
         world.time_ms = end_ms.min(world.time_ms + GAP_MS);
         for number in &fronts {
-            let height = world.state.front_node(&node(*number)).unwrap().tip.map(|tip| tip.height);
+            let height = world.state.cluster.front_node(&node(*number)).unwrap().tip.map(|tip| tip.height);
             world.report_with(*number, height.filter(|_| !numbers.contains(number)), true, &[]);
         }
         world.run(Command::Tick);
@@ -29,8 +29,8 @@ fn a_stale_height_admits_new_htlcs_but_settling_adds_the_blocks_possibly_mined_s
     for (minutes, unseen) in [(2, 6), (34, 6), (35, 7), (100, 20)] {
         let mut world = raised(1);
         blind(&mut world, &[1], 60_000 * minutes);
-        assert!(world.state.can_judge(&node(1)));
-        assert!(world.state.healthy_front_nodes().next().is_some(), "payments go on");
+        assert!(world.state.sets().can_judge(&node(1)));
+        assert!(world.state.nodes().healthy_front_nodes().next().is_some(), "payments go on");
         assert_eq!(world.judge(1, due(1, 1, HEIGHT + unseen + 1)), Verdict::Settle, "{minutes} minutes");
         world.hold(1, due(2, 2, HEIGHT + unseen.max(6)));
         assert_eq!(obstacle(&world, 2), Some(ObstacleCause::Deadline), "{minutes} minutes");
@@ -74,13 +74,13 @@ fn a_lower_height_from_a_single_node_does_not_override_a_higher_stale_height() {
 fn htlcs_of_an_unsynced_node_are_held_unless_another_node_has_a_synced_height() {
     let mut world = raised(2);
     world.report_with(1, Some(HEIGHT - 2_000), false, &[]);
-    assert!(world.state.can_judge(&node(1)));
+    assert!(world.state.sets().can_judge(&node(1)));
     assert_eq!(world.judge(1, due(1, 1, HEIGHT + 7)), Verdict::Settle, "node 2's height is used");
     world.report_with(2, Some(HEIGHT - 1_000), false, &[]);
-    assert!(!world.state.can_judge(&node(1)) && !world.state.can_judge(&node(2)));
+    assert!(!world.state.sets().can_judge(&node(1)) && !world.state.sets().can_judge(&node(2)));
     assert_eq!(world.propose(1, whole_htlc(2, 2)), HtlcReply::Stale);
-    assert_eq!(world.state.htlc(&key(1, 2)), None, "nothing is recorded");
-    assert!(world.state.invoice(&hash(2)).is_none());
+    assert_eq!(world.state.receiving.htlc(&key(1, 2)), None, "nothing is recorded");
+    assert!(world.state.receiving.invoice(&hash(2)).is_none());
     assert_eq!(details(world.judge(1, on_chain(whole_htlc(3, 3)))), DetailsCause::OnChain, "needs no height");
     world.report(1, HEIGHT);
     assert_eq!(world.judge(1, whole_htlc(2, 2)), Verdict::Settle);
@@ -105,7 +105,7 @@ fn htlcs_are_held_until_the_only_node_reports_its_first_height() {
     world.run(Command::PutFrontNode { node: node(1), alias: String::new(), policy });
     world.assign(1, 1);
     world.up(1, 1, 1);
-    assert!(!world.state.can_judge(&node(1)) && !world.state.can_judge(&node(2)));
+    assert!(!world.state.sets().can_judge(&node(1)) && !world.state.sets().can_judge(&node(2)));
     assert_eq!(world.propose(1, whole_htlc(1, 1)), HtlcReply::Stale);
     world.report(1, HEIGHT);
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
@@ -117,7 +117,7 @@ fn htlcs_of_a_node_with_an_implausible_height_are_checked_against_the_other_node
         let mut world = raised(3);
         world.hold(1, part(1, 0, 500, 1000));
         world.report(1, height);
-        assert!(world.state.front_node(&node(1)).unwrap().height_flagged);
+        assert!(world.state.cluster.front_node(&node(1)).unwrap().height_flagged);
         assert_eq!(world.verdict(1, 0), None, "a flagged node's height does not fail its HTLCs");
         assert_eq!(world.judge(1, part(1, 1, 500, 1000)), Verdict::Settle);
         assert_eq!(world.judge(1, due(2, 2, HEIGHT + 7)), Verdict::Settle);
@@ -137,12 +137,12 @@ fn an_implausible_height_stays_ignored_after_its_node_stops_reporting() {
     }
     blind(&mut world, &[1], 5_000);
     assert_eq!(
-        world.state.height_for(&node(1)),
+        world.state.nodes().height_for(&node(1)),
         Some(HEIGHT),
         "a flagged node's height does not trigger a force-close"
     );
     world.report(1, HEIGHT + 1);
-    assert!(!world.state.front_node(&node(1)).unwrap().height_flagged);
+    assert!(!world.state.cluster.front_node(&node(1)).unwrap().height_flagged);
 }
 
 #[test]
@@ -178,10 +178,10 @@ fn a_set_fails_at_its_deadline_only_on_an_actual_height_not_an_estimated_or_disp
 fn below_level_4_htlcs_fail_as_temporary_without_a_synced_height() {
     let mut world = MachineHarness::auto(1);
     world.report_with(1, Some(HEIGHT), false, &[]);
-    assert!(!world.state.can_judge(&node(1)));
+    assert!(!world.state.sets().can_judge(&node(1)));
     assert_eq!(temporary(world.judge(1, whole_htlc(1, 1))), TemporaryCause::NoHeight);
     world.report(1, HEIGHT);
-    assert!(world.state.can_judge(&node(1)));
+    assert!(world.state.sets().can_judge(&node(1)));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn an_implausible_height_stays_ignored_after_a_contradicting_node_stops_reportin
     let mut world = raised(3);
     world.report(1, HEIGHT + 10_000);
     blind(&mut world, &[2], 75_000);
-    assert_eq!(world.state.height_for(&node(3)), Some(HEIGHT), "the flagged height is ignored");
+    assert_eq!(world.state.nodes().height_for(&node(3)), Some(HEIGHT), "the flagged height is ignored");
     assert_eq!(world.judge(3, due(1, 1, HEIGHT + 50)), Verdict::Settle, "payments go on");
 }
 
@@ -198,5 +198,5 @@ fn an_implausible_height_stays_ignored_after_all_nodes_stop_reporting() {
     let mut world = raised(3);
     world.report(1, HEIGHT + 10_000);
     blind(&mut world, &[1, 2, 3], 75_000);
-    assert_ne!(world.state.height_for(&node(1)), Some(HEIGHT + 10_000));
+    assert_ne!(world.state.nodes().height_for(&node(1)), Some(HEIGHT + 10_000));
 }

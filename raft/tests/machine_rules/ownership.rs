@@ -71,7 +71,10 @@ fn lists_and_counts_follow_invoices_through_their_whole_life() {
     }
     assert_views_match(&world);
     assert_eq!(world.state.scoped(scope_of(1)).invoice_counts(), BTreeMap::from([(InvoiceState::Open, 1)]));
-    assert_eq!([1, 2].map(|owner| world.state.received_by(app(owner))), [Msat(2000), Msat(1000)]);
+    assert_eq!(
+        [1, 2].map(|owner| world.state.applications.received_by(app(owner))),
+        [Msat(2000), Msat(1000)]
+    );
 }
 
 #[test]
@@ -93,7 +96,8 @@ fn the_limit_counts_open_stored_invoices_and_does_not_use_up_a_request_id() {
 
 #[test]
 fn canceling_a_stateless_invoice_spares_another_owners_hold_invoice_until_level_14() {
-    for (feature_level, is_displaced) in [(level::SQUATTERS - 1, false), (level::SQUATTERS, true)] {
+    for (feature_level, is_displaced) in [(level::SINCE.squatters - 1, false), (level::SINCE.squatters, true)]
+    {
         let mut world = MachineHarness::auto(2).at_level(feature_level);
         (1..=2).for_each(|number| world.manage(add_application(number)));
         world.add_owned(2, 1, InvoiceKind::Hold);
@@ -122,7 +126,7 @@ fn a_subscriber_skips_the_events_of_others_and_notices_only_its_own_pruning() {
         (sequences, page.reached, page.follows_pruning)
     };
     let cell = StateCell::new(world.state.clone(), world.archive.clone());
-    assert_eq!(world.state.first_event_in_memory(), 513);
+    assert_eq!(world.state.receiving.first_event_in_memory(), 513);
     assert_eq!(read(&cell, 0, 9), (own.to_vec(), 4_700, false));
     assert_eq!(read(&cell, 2, 2), (vec![3, 300], 300, false));
     let is_recent = |after| cell.scoped(scope_of(1)).recent_event_page(after, 9).is_some();
@@ -140,7 +144,7 @@ fn a_subscriber_skips_the_events_of_others_and_notices_only_its_own_pruning() {
 
 #[test]
 fn an_owned_invoice_of_an_earlier_cluster_does_not_change_the_snapshots_of_level_11() {
-    let mut world = MachineHarness::auto(1).at_level(level::SENDING);
+    let mut world = MachineHarness::auto(1).at_level(level::SINCE.sending);
     world.judge(1, owned_htlc(1, whole_htlc(1, 1)));
     world.end(1, 1, FinalOutcome::Settled);
     world.assert_snapshot_is_complete();
@@ -149,7 +153,7 @@ fn an_owned_invoice_of_an_earlier_cluster_does_not_change_the_snapshots_of_level
 
 #[test]
 fn level_11_cancels_an_invoice_whatever_its_owner_as_older_replicas_do() {
-    let mut world = MachineHarness::auto(1).at_level(level::SENDING);
+    let mut world = MachineHarness::auto(1).at_level(level::SINCE.sending);
     world.add(1, InvoiceKind::Hold, 1000);
     assert_eq!(cancel_unseen(&mut world, 1, hash(1)), Reply::Done);
     assert_eq!(world.find(1).state, InvoiceState::Canceled);

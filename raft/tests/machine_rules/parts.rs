@@ -2,7 +2,7 @@
 
 use super::*;
 use mux_raft::archive::Archive as _;
-use mux_raft::machine::parts::*;
+use mux_raft::machine::model::parts::*;
 
 fn records(bytes: usize) -> CustomRecords {
     CustomRecords(vec![(65_537, vec![7; bytes])])
@@ -23,7 +23,7 @@ pub(crate) fn propose_with(
 }
 
 fn archived_parts(world: &MachineHarness) -> Vec<Part> {
-    world.archive.parts(world.state.archive_tip(), 1).unwrap()
+    world.archive.parts(world.state.books.archive_tip(), 1).unwrap()
 }
 
 #[test]
@@ -31,19 +31,22 @@ fn custom_records_survive_a_replay_and_a_snapshot_and_are_pruned_with_their_invo
     let mut world = raised(1);
     propose_with(&mut world, whole_htlc(1, 1), records(5));
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
-    let parts = world.state.parts_of(&hash(1)).to_vec();
+    let parts = world.state.receiving.parts_of(&hash(1)).to_vec();
     assert_eq!(
         (parts.len(), parts[0].joined_at_height, &parts[0].custom_records),
         (1, Some(HEIGHT), &records(5))
     );
-    assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap().parts_of(&hash(1)), parts);
+    assert_eq!(
+        State::decode_snapshot(&world.state.encode_snapshot()).unwrap().receiving.parts_of(&hash(1)),
+        parts
+    );
     world.end(1, 1, FinalOutcome::Settled);
-    assert_eq!((world.state.parts_of(&hash(1)), archived_parts(&world)), (&[][..], parts));
+    assert_eq!((world.state.receiving.parts_of(&hash(1)), archived_parts(&world)), (&[][..], parts));
     world.run(Command::SetRetention { keep_finished_ms: Some(3_600_000) });
     world.silence(86_400_000);
     world.blocks(EXPIRY + 1);
     world.run(Command::Tick);
-    assert_eq!(world.state.archive_tip().first, world.state.archive_tip().next);
+    assert_eq!(world.state.books.archive_tip().first, world.state.books.archive_tip().next);
     assert_eq!(archived_parts(&world), []);
 }
 

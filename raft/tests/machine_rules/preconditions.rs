@@ -3,14 +3,17 @@
 use super::*;
 
 fn obstacles(world: &MachineHarness, invoice: u8) -> Vec<ObstacleCause> {
-    let report = world.state.gate_report(&hash(invoice)).unwrap();
+    let report = world.state.sets().gate_report(&hash(invoice)).unwrap();
     report.obstacles.iter().map(|obstacle| obstacle.cause).collect()
 }
 
 #[test]
 fn an_accepted_set_cannot_be_settled_while_its_nodes_height_is_stale_or_unsynced() {
     let mut world = MachineHarness::new(2);
-    world.run(Command::Configure(Settings { accept_timeout_ms: 600_000, ..world.state.settings().clone() }));
+    world.run(Command::Configure(Settings {
+        accept_timeout_ms: 600_000,
+        ..world.state.cluster.settings().clone()
+    }));
     world.hold(1, whole_htlc(1, 0));
     for _ in 0..61 {
         world.silence(1000);
@@ -30,7 +33,7 @@ fn a_set_can_still_be_settled_in_the_last_block_before_its_deadline() {
     let deadline = EXPIRY - 22 - 6;
     let mut world = MachineHarness::new(1);
     world.hold(1, whole_htlc(1, 0));
-    assert_eq!(world.state.settle_deadline_height(&hash(1)), Some(deadline));
+    assert_eq!(world.state.sets().settle_deadline_height(&hash(1)), Some(deadline));
     world.report(1, deadline - 1);
     assert_eq!(world.settle(1), decided(1));
 }
@@ -194,7 +197,7 @@ fn expiry_fails_incomplete_sets_and_spares_accepted_ones() {
     world.run(Command::Configure(Settings {
         mpp_timeout_ms: 7_200_000,
         accept_timeout_ms: 7_200_000,
-        ..world.state.settings().clone()
+        ..world.state.cluster.settings().clone()
     }));
     world.hold(1, part(1, 0, 400, 1000));
     world.hold(1, whole_htlc(2, 1));

@@ -21,7 +21,7 @@ fn snapshot_size(world: &MachineHarness) -> usize {
 #[test]
 fn an_invoice_leaves_no_record_until_its_first_htlc() {
     let mut world = MachineHarness::new(1).at_level(COMMAND_FORMAT);
-    let (tip, size) = (world.state.archive_tip().next, snapshot_size(&world));
+    let (tip, size) = (world.state.books.archive_tip().next, snapshot_size(&world));
     (1..=100).for_each(|invoice| request(&mut world, new_invoice(invoice, InvoiceKind::Stored, 1_000)));
     world.assert_snapshot_is_complete();
     assert!(world.state.invoice_counts().is_empty());
@@ -35,7 +35,7 @@ fn an_invoice_leaves_no_record_until_its_first_htlc() {
     assert_eq!((paid.invoice(7).add_index, paid.state_of(7)), (1, InvoiceState::Accepted));
 
     world.pass(terms(InvoiceKind::Stored, 0).expires_at_ms - NOW + 1);
-    assert_eq!((world.state.archive_tip().next, world.state.event_sequence()), (tip, 0));
+    assert_eq!((world.state.books.archive_tip().next, world.state.receiving.event_sequence()), (tip, 0));
     assert!(snapshot_size(&world) < size + 100, "they are gone");
 }
 

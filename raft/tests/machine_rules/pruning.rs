@@ -6,7 +6,7 @@ use super::*;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::applications::ApplicationCommand;
-use mux_raft::machine::archive::ArchiveLookup as _;
+use mux_raft::machine::model::archive::ArchiveLookup as _;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -47,14 +47,14 @@ fn a_canceled_invoice_with_a_distant_expiry_does_not_block_pruning_of_later_reco
     }
     pass_hours(&mut world, 3);
     assert_eq!(listed(&world), [1, 2]);
-    assert_eq!(world.state.pruned_until_ms(), NOW);
-    assert_eq!(world.state.resting_count(), 1, "the unpaid invoice takes no memory");
+    assert_eq!(world.state.books.pruned_until_ms(), NOW);
+    assert_eq!(world.state.books.resting_count(), 1, "the unpaid invoice takes no memory");
     assert_eq!(world.add_owned(1, 1, InvoiceKind::Hold), rejected(Rejection::InvoiceExists(hash(1))));
     assert_views_match(&world);
 
-    let end = world.state.archive_tip().next;
+    let end = world.state.books.archive_tip().next;
     world.pass(60_000);
-    assert_eq!(world.state.archive_tip().next, end, "a record moves once per retention period");
+    assert_eq!(world.state.books.archive_tip().next, end, "a record moves once per retention period");
 
     world.cancel(2, CancelScope::Invoice);
     pass_hours(&mut world, 96);
@@ -81,12 +81,15 @@ fn the_events_that_retention_takes_from_a_webhook_are_recorded_until_they_are_di
     let told = mux_raft::machine::DeliveryCursor::all_until(10);
     world.run(Command::NoteDeliveries { id: 1, told, dead: Vec::new() });
     pass_hours(&mut world, 4);
-    let missed = world.state.missed_events(1, false).unwrap();
+    let missed = world.state.applications.missed_events(1, false).unwrap();
     assert!(missed.first == 11 && missed.last > 300, "{missed:?}");
-    assert_eq!((world.state.missed_events(1, true), world.state.missed_events(2, false)), (None, None));
+    assert_eq!(
+        (world.state.applications.missed_events(1, true), world.state.applications.missed_events(2, false)),
+        (None, None)
+    );
     world.assert_snapshot_is_complete();
     world.manage(ApplicationCommand::DiscardDeadLetters { id: 1 });
-    assert_eq!(world.state.missed_events(1, false), None);
+    assert_eq!(world.state.applications.missed_events(1, false), None);
 }
 
 #[test]
@@ -95,9 +98,9 @@ fn a_moved_invoice_keeps_its_decisions_and_parts() {
     world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
     world.judge(1, whole_htlc(1, 1));
     world.end(1, 1, FinalOutcome::Settled);
-    let (invoice, before) = (world.find(1), *world.state.archive_tip());
+    let (invoice, before) = (world.find(1), *world.state.books.archive_tip());
     pass_hours(&mut world, 3);
-    assert!(world.state.archive_tip().first >= before.next);
+    assert!(world.state.books.archive_tip().first >= before.next);
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     let cell = StateCell::new(world.state.clone(), world.archive.clone());
     assert_eq!(cell.find_parts(&invoice).unwrap().len(), 1);
@@ -117,7 +120,7 @@ fn a_replica_whose_archive_is_ahead_still_lists_the_moved_invoices() {
     world.cancel(3, CancelScope::Invoice);
     add_lasting(&mut world, 6);
     pass_hours(&mut world, 1);
-    assert!(world.state.archive_tip().first >= behind.state.archive_tip().next);
+    assert!(world.state.books.archive_tip().first >= behind.state.books.archive_tip().next);
     assert_eq!(listed(&behind), [1, 2, 3, 4, 5]);
     assert_views_match(&behind);
     let cell = StateCell::new(behind.state.clone(), behind.archive.clone());
@@ -135,7 +138,7 @@ fn below_level_13_an_unexpired_first_record_blocks_pruning_of_later_records() {
     world.time_ms += 3 * HOUR_MS;
     world.pass(2_000);
     assert_eq!(listed(&world), [1, 2]);
-    world = world.at_level(level::RETENTION_SKIPS);
+    world = world.at_level(level::SINCE.retention_skips);
     pass_hours(&mut world, 1);
     assert_eq!(listed(&world), [1]);
 }

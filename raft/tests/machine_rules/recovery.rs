@@ -9,10 +9,10 @@ use super::*;
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::backup::{RecoveredBooks, RecoveryReport};
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::extension::CommandExtension;
-use mux_raft::machine::history::TermId;
-use mux_raft::machine::receipt::JournalRecord;
-use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand, Takeover};
+use mux_raft::machine::command::CommandExtension;
+use mux_raft::machine::restore::history::TermId;
+use mux_raft::machine::restore::receipt::JournalRecord;
+use mux_raft::machine::restore::{PendingHtlc, RecoveryCommand, Takeover};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::sync::Arc;
 
@@ -129,7 +129,7 @@ fn pay(world: &mut MachineHarness, proposed: ProposedHtlc) {
 
 /// Returns an HTLC for a stateless invoice that this restored cluster issued.
 fn issued_by(world: &MachineHarness, mut proposed: ProposedHtlc) -> ProposedHtlc {
-    let mark = world.state.restore_mark().unwrap();
+    let mark = world.state.restore.restore_mark().unwrap();
     proposed.terms.key_epoch = mark.key_epoch.get();
     proposed.secret.0[..2].copy_from_slice(&mark.prefix);
     proposed
@@ -183,14 +183,14 @@ fn finished_payments_keep_their_records_from_every_level_and_in_any_order() {
             assert_eq!(details(new.judge(2, whole_htlc(invoice, invoice.into()))), DetailsCause::AlreadyPaid);
         }
         pay(&mut new, whole_htlc(4, 4));
-        let (base, invoice) = (new.state.generation(), new.find(4));
+        let (base, invoice) = (new.state.restore.generation(), new.find(4));
         assert_eq!([invoice.add_index, invoice.decision_index, invoice.settle_index], [base + 1; 3]);
         assert_eq!(new.state.payment_sequence(), base);
         assert!(
-            !new.state.are_events_pruned(old.state.event_sequence(), base + 1)
-                && !new.state.has_used_sending()
+            !new.state.restore.are_events_pruned(old.state.receiving.event_sequence(), base + 1)
+                && !new.state.sending.has_used_sending()
         );
-        assert_eq!(new.state.event_count_after(old.state.event_sequence()), 6);
+        assert_eq!(new.state.event_count_after(old.state.receiving.event_sequence()), 6);
     }
 }
 
@@ -219,7 +219,10 @@ fn a_payment_shown_as_settled_at_its_decision_stays_settled_after_a_restore() {
     old.judge(1, whole_htlc(1, 1));
     restore.journal(&old, 1, &[]);
     let (new, _) = restore.run();
-    assert_eq!((new.find(1).settle_index, new.state.settled_early_at_ms(&new.find(1))), (1, Some(NOW)));
+    assert_eq!(
+        (new.find(1).settle_index, new.state.receiving.settled_early_at_ms(&new.find(1))),
+        (1, Some(NOW))
+    );
 }
 
 #[test]
@@ -231,7 +234,7 @@ fn two_restores_share_no_invoices_or_indexes_even_if_the_clock_is_behind() {
         let htlc = issued_by(&first, whole_htlc(1, 1));
         assert_eq!(details(second.judge(1, htlc.clone())), DetailsCause::UnknownInvoice);
         pay(&mut first, htlc);
-        assert!(first.state.generation().abs_diff(second.state.generation()) > 1_000_000);
+        assert!(first.state.restore.generation().abs_diff(second.state.restore.generation()) > 1_000_000);
     }
 }
 
@@ -257,9 +260,9 @@ fn a_journal_that_changed_after_the_restore_voids_the_earlier_invoices() {
     assert_eq!(new.propose(1, whole_htlc(1, 1)), HtlcReply::Stale);
     check(&mut new, 1, 2);
     assert_eq!(details(new.judge(1, whole_htlc(1, 1))), DetailsCause::Canceled);
-    assert_eq!(new.state.unaccepted_gaps().len(), 1);
+    assert_eq!(new.state.restore.unaccepted_gaps().len(), 1);
     new.run(Command::Recovery(RecoveryCommand::AcceptGaps));
-    assert_eq!((new.state.unaccepted_gaps().len(), new.state.restore_gaps().len()), (0, 1));
+    assert_eq!((new.state.restore.unaccepted_gaps().len(), new.state.restore.restore_gaps().len()), (0, 1));
 }
 
 #[test]
@@ -271,7 +274,7 @@ fn a_gap_up_to_the_restore_ends_at_the_restored_log_time_if_the_journals_are_ahe
     old.run(Command::Tick);
     books.add(JournalRecord::Cluster(old.state.cluster_record())).unwrap();
     let (alias, cause) = Default::default();
-    let gap = mux_raft::machine::recovery::RestoreGap {
+    let gap = mux_raft::machine::restore::RestoreGap {
         node: Some(node(1)),
         alias,
         from_ms: NOW,
@@ -282,7 +285,10 @@ fn a_gap_up_to_the_restore_ends_at_the_restored_log_time_if_the_journals_are_ahe
     books
         .apply((&mut state, &archive), (LATE_MS, &mut StdRng::seed_from_u64(1)), false, &mut |_| Ok(()))
         .unwrap();
-    assert_eq!((state.restore_gaps()[0].to_ms, state.time_ms()), (old.state.time_ms(), old.state.time_ms()));
+    assert_eq!(
+        (state.restore.restore_gaps()[0].to_ms, state.time_ms()),
+        (old.state.time_ms(), old.state.time_ms())
+    );
 }
 
 #[test]
@@ -291,13 +297,13 @@ fn an_on_chain_htlc_revives_a_hold_invoice_only_soon_after_a_gap() {
         let (mut new, _) = Restore { read: vec![2], ..Restore::backup_of(&raised(2)) }.run();
         new.time_ms += days * 86_400_000;
         (1..=2).for_each(|number| connect(&mut new, number));
-        let session = new.state.front_node(&node(1)).unwrap().last_session;
+        let session = new.state.cluster.front_node(&node(1)).unwrap().last_session;
         new.run(Command::OfferHtlcs {
             node: node(1),
             session,
             offers: vec![on_chain(hold_part(1, 1, 1000))],
         });
-        assert_eq!(new.state.invoice(&hash(1)).is_some(), is_revived);
+        assert_eq!(new.state.receiving.invoice(&hash(1)).is_some(), is_revived);
     }
 }
 
@@ -338,7 +344,7 @@ fn a_flood_of_refusals_fails_no_part_that_was_accepted_before_the_restore() {
     let unrelated = issued_by(&new, whole_htlc(2, 2));
     assert_eq!(new.judge(1, unrelated), Verdict::Fail(FailReason::MppTimeout));
     (1..=2).for_each(|number| new.hold(number, hold_part(1, 1, 500)));
-    assert!(new.state.is_committed(&hash(1)));
+    assert!(new.state.sets().is_committed(&hash(1)));
 }
 
 #[test]
@@ -355,7 +361,7 @@ fn in_a_gap_only_pending_htlcs_with_enough_blocks_revive_a_hold_invoice() {
     (1..=2).for_each(|number| check(&mut new, number, 1));
     for invoice in 1..=2 {
         new.hold(1, hold_part(invoice, invoice.into(), 1000));
-        assert!(new.state.is_committed(&hash(invoice)));
+        assert!(new.state.sets().is_committed(&hash(invoice)));
     }
     assert_eq!(details(new.judge(1, hold_part(4, 4, 1000))), DetailsCause::UnknownInvoice);
     assert_eq!(new.state_of(5), InvoiceState::Expired);
@@ -374,14 +380,14 @@ fn in_a_gap_hold_invoices_wait_for_a_channel_whose_close_is_unconfirmed() {
     new.run(Command::Recovery(RecoveryCommand::NotePending { node: node(1), htlcs }));
     new.run(Command::Recovery(RecoveryCommand::NoteClosing { node: node(1) }));
     (1..=2).for_each(|number| check(&mut new, number, 1));
-    assert_eq!(Vec::from_iter(new.state.holds_awaiting_replay()), [&hash(2)]);
+    assert_eq!(Vec::from_iter(new.state.sets().holds_awaiting_replay()), [&hash(2)]);
     new.hold(1, hold_part(2, 2, 500));
     new.pass(3_600_000);
     new.blocks(HEIGHT + 6);
     assert_ne!(new.judge(1, hold_part(3, 9, 1000)), Verdict::Settle);
     for (invoice, htlc) in [(1, hold_part(1, 1, 1000)), (2, hold_part(2, 3, 500))] {
         new.hold(1, on_chain(htlc));
-        assert!(new.state.is_committed(&hash(invoice)), "{invoice}");
+        assert!(new.state.sets().is_committed(&hash(invoice)), "{invoice}");
     }
     new.time_ms += 22 * 86_400_000;
     new.pass(60_000);
@@ -400,7 +406,10 @@ fn a_restore_takes_the_latest_state_of_a_hold_invoice_from_the_journal() {
     (1..=2).for_each(|invoice| restore.journal(&old, invoice, &[]));
     let (mut new, _) = restore.run();
     assert_eq!((new.state_of(1), new.fail_of(1, 1)), (InvoiceState::Canceled, DetailsCause::Canceled));
-    assert_eq!(new.settle_with(2, None, Some(preimage(2)), false), decided(new.state.generation() + 1));
+    assert_eq!(
+        new.settle_with(2, None, Some(preimage(2)), false),
+        decided(new.state.restore.generation() + 1)
+    );
 }
 
 #[test]
@@ -414,7 +423,7 @@ fn payments_of_a_cluster_that_was_bootstrapped_again_get_new_indexes() {
         restore.journal(&empty, invoice, &[]);
     }
     let (new, report) = restore.run();
-    assert_eq!([1, 2].map(|invoice| new.find(invoice).settle_index), [1, new.state.generation() + 1]);
+    assert_eq!([1, 2].map(|invoice| new.find(invoice).settle_index), [1, new.state.restore.generation() + 1]);
     assert_eq!((report.announced_again, report.conflicts), ([hash(2)].into(), [hash(1)].into()));
     assert_eq!(settled_events(&new).len(), 2);
 }
@@ -426,7 +435,7 @@ fn a_missing_receipt_and_a_front_node_that_is_newer_than_the_backup_are_gaps() {
     (1..=2).for_each(|invoice| pay(&mut old, whole_htlc(invoice, invoice.into())));
     restore.journal(&old, 2, &[]);
     let nodes = |restore: &Restore| {
-        restore.run().0.state.restore_gaps().iter().map(|gap| gap.node).collect::<Vec<_>>()
+        restore.run().0.state.restore.restore_gaps().iter().map(|gap| gap.node).collect::<Vec<_>>()
     };
     assert_eq!(nodes(&restore), [None]);
     old.add_node(3);
@@ -442,19 +451,23 @@ fn a_node_that_a_journal_names_is_known_to_the_restore_but_one_that_is_added_lat
     restore.records.push(JournalRecord::Cluster(old.state.cluster_record()));
     let mut new = restore.start_unconnected().0;
     new.add_node(4);
-    assert!(new.state.is_known_to_restore(&node(3)) && !new.state.is_known_to_restore(&node(4)));
+    assert!(
+        new.state.restore.is_known_to_restore(&node(3)) && !new.state.restore.is_known_to_restore(&node(4))
+    );
 }
 
 #[test]
 fn a_node_that_paid_only_in_entries_that_were_not_replayed_counts_as_used_for_sending() {
     let takeover = Some(Takeover { payers: [node(2)].into(), ..Takeover::default() });
     let new = Restore { takeover, ..Restore::backup_of(&raised(2)) }.start_unconnected().0;
-    assert!(new.state.has_used_sending() && new.state.nodes_used_for_sending().contains(&node(2)));
+    assert!(
+        new.state.sending.has_used_sending() && new.state.sending.nodes_used_for_sending().contains(&node(2))
+    );
 }
 
 #[test]
 fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {
-    let mut old = MachineHarness::auto(2).at_level(level::RECOVERY);
+    let mut old = MachineHarness::auto(2).at_level(level::SINCE.generations);
     let mut restore = Restore { void: true, read: vec![1], ..Restore::backup_of(&old) };
     old.run(Command::SetSettledAtDecision { enabled: true });
     pay(&mut old, whole_htlc(1, 1));
@@ -467,12 +480,16 @@ fn the_formats_of_receipts_and_of_a_restored_state_do_not_change() {
     assert!(std::fs::read(dir.join("receipts.bin")).unwrap() == records);
     let bytes = std::fs::read(dir.join("recovered.bin")).unwrap();
     let state = State::decode_snapshot(&bytes).unwrap();
-    assert!(state.encode_snapshot() == bytes && state.awaits_check(&node(1)) && state.has_gap_at(&node(2)));
+    assert!(
+        state.encode_snapshot() == bytes
+            && state.restore.awaits_check(&node(1))
+            && state.restore.has_gap_at(&node(2))
+    );
 }
 
 #[test]
 fn the_journal_records_of_level_14_do_not_change() {
-    let mut world = MachineHarness::auto(2).at_level(level::HEADS);
+    let mut world = MachineHarness::auto(2).at_level(level::SINCE.heads);
     let mut extension = CommandExtension::default();
     extension.term_id = Some(TermId(14));
     world.run(Command::Tick.with_extension(extension));
@@ -493,10 +510,13 @@ fn the_journal_records_of_level_14_do_not_change() {
 #[test]
 fn missing_internal_payments_refuse_earlier_invoices_and_revive_no_hold_invoice() {
     let mut world = raised(2);
-    world.run(mux_raft::machine::internal::InternalCommand::SetEnabled(true).into());
+    world.run(mux_raft::machine::receiving::internal::InternalCommand::SetEnabled(true).into());
     let takeover = Some(Takeover { payers: [node(2)].into(), ..Takeover::default() });
     let (mut world, _) = Restore { takeover, ..Restore::backup_of(&world) }.run();
-    assert_eq!((world.state.restore_gaps().len(), world.state.has_gap_at(&node(1))), (1, false));
+    assert_eq!(
+        (world.state.restore.restore_gaps().len(), world.state.restore.has_gap_at(&node(1))),
+        (1, false)
+    );
     assert_ne!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     let held = world.propose(1, on_chain(of_kind(InvoiceKind::Hold, whole_htlc(2, 2))));
     assert_ne!(held, HtlcReply::Held);

@@ -2,12 +2,12 @@
 
 use super::*;
 use mux_raft::machine::CHANNEL_SLOTS_MAX;
-use mux_raft::machine::refusals::{REFUSALS_PER_ENTRY_MAX, RefusedHtlc};
+use mux_raft::machine::receiving::refusals::{REFUSALS_PER_ENTRY_MAX, RefusedHtlc};
 
 const REFUSED: Verdict = Verdict::Fail(FailReason::MppTimeout);
 
 fn report(session: SessionId, refusals: Vec<RefusedHtlc>) -> Command {
-    let mut extension = mux_raft::machine::extension::CommandExtension::default();
+    let mut extension = mux_raft::machine::command::CommandExtension::default();
     extension.refusals = refusals;
     Command::LinkReport { node: node(1), session, tip: None, inactive_channels: Vec::new() }
         .with_extension(extension)
@@ -69,7 +69,10 @@ fn a_flood_of_refusals_takes_bounded_space_and_is_kept_until_it_has_expired() {
     }
     refuse(&mut world, 3_000);
     world.pass(1_000);
-    assert!(world.state.is_refused(&key(1, 3_000)), "the link must see the refusal of an expired HTLC");
+    assert!(
+        world.state.receiving.is_refused(&key(1, 3_000)),
+        "the link must see the refusal of an expired HTLC"
+    );
 }
 
 #[test]
@@ -90,7 +93,7 @@ fn a_removed_node_keeps_its_refusals_until_they_have_expired() {
     assert_eq!(world.run(Command::RemoveFrontNode { node: node(1), force: false }), Reply::Done);
     for (height, is_kept) in [(EXPIRY + FAIL_KEPT_BLOCKS, true), (EXPIRY + FAIL_KEPT_BLOCKS + 1, false)] {
         world.blocks(height);
-        assert_eq!(world.state.is_refused(&key(1, 5)), is_kept);
+        assert_eq!(world.state.receiving.is_refused(&key(1, 5)), is_kept);
     }
 }
 
@@ -98,6 +101,6 @@ fn a_removed_node_keeps_its_refusals_until_they_have_expired() {
 fn a_report_with_the_most_refusals_fits_into_an_entry() {
     let largest = RefusedHtlc { chan_id: u64::MAX, htlc_id: u64::MAX, incoming_expiry: u32::MAX };
     let command = report(1, vec![largest; REFUSALS_PER_ENTRY_MAX]);
-    assert_eq!(command.level(), level::REFUSALS);
+    assert_eq!(command.level(), level::SINCE.refusals);
     assert!(postcard::to_vec(&command).unwrap().len() < 3_500, "half is left for the inactive channels");
 }

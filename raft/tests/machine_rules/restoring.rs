@@ -1,10 +1,10 @@
 //! After a restore, the state machine waits for LND's reports before it decides.
 
 use super::*;
-use mux_raft::machine::restoring::{DifferenceKind, RestoreStatus};
+use mux_raft::machine::restore::status::{DifferenceKind, RestoreStatus};
 
 fn restored(world: &MachineHarness) -> &RestoreStatus {
-    world.state.restored().unwrap()
+    world.state.restore.restored().unwrap()
 }
 
 #[test]
@@ -13,7 +13,7 @@ fn a_restore_without_undetermined_htlcs_needs_no_reconciliation() {
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
     restore(&mut world);
-    assert!(!world.state.is_reconciling());
+    assert!(!world.state.restore.is_reconciling());
     connect(&mut world, 1);
     assert_eq!(world.judge(1, whole_htlc(2, 2)), Verdict::Settle);
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle, "what was paid stays paid");
@@ -24,10 +24,10 @@ fn before_level_4_nothing_is_decided_and_nothing_fails_while_any_htlc_is_undeter
     let mut world = MachineHarness::auto(2).at_level(3);
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);
-    assert!(world.state.is_reconciling());
+    assert!(world.state.restore.is_reconciling());
     connect(&mut world, 2);
     world.hold(2, whole_htlc(2, 1));
-    let report = world.state.gate_report(&hash(2)).unwrap();
+    let report = world.state.sets().gate_report(&hash(2)).unwrap();
     assert_eq!(report.obstacles[0].cause, ObstacleCause::Reconciling);
     let cancel = world.cancel(1, CancelScope::Invoice);
     assert!(matches!(cancel, Reply::Rejected(Rejection::Invalid(_))), "another part may have been settled");
@@ -43,9 +43,9 @@ fn a_replayed_htlc_is_no_longer_undetermined_and_its_set_can_complete() {
     restore(&mut world);
     connect(&mut world, 1);
     connect(&mut world, 2);
-    assert!(world.state.is_reconciling());
+    assert!(world.state.restore.is_reconciling());
     world.hold(1, part(1, 1, 400, 1000));
-    assert!(!world.state.is_reconciling());
+    assert!(!world.state.restore.is_reconciling());
     assert!(restored(&world).differences.is_empty());
     assert_eq!(world.judge(2, part(1, 1, 600, 1000)), Verdict::Settle);
 }
@@ -143,7 +143,7 @@ fn no_deadline_fails_an_undetermined_set_and_a_late_proof_still_settles_it() {
     world.report(2, EXPIRY + 200);
     world.pass(20_000);
     assert_eq!((world.verdict(1, 1), world.verdict(2, 1)), (None, None));
-    assert!(world.state.is_reconciling());
+    assert!(world.state.restore.is_reconciling());
     connect(&mut world, 1);
     world.end(1, 1, FinalOutcome::Settled);
     assert_eq!(world.verdict(2, 1), Some(Verdict::Settle));
@@ -208,7 +208,7 @@ fn unconfirmed_htlcs_and_htlcs_of_removed_nodes_are_not_undetermined_after_a_res
     assert_eq!(world.judge(2, whole_htlc(2, 1)), Verdict::Settle);
     world.end(2, 1, FinalOutcome::Unconfirmed);
     restore(&mut world);
-    assert!(!world.state.is_reconciling(), "{:?}", restored(&world).in_doubt);
+    assert!(!world.state.restore.is_reconciling(), "{:?}", restored(&world).in_doubt);
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn a_part_that_lnd_failed_after_the_backup_leaves_its_set_and_is_reported() {
     restore(&mut world);
     connect(&mut world, 1);
     world.end(1, 1, FinalOutcome::Failed);
-    assert!(!world.state.is_reconciling());
+    assert!(!world.state.restore.is_reconciling());
     assert_eq!(restored(&world).differences[0].kind, DifferenceKind::FailedSince);
     assert_eq!(world.judge(1, whole_htlc(1, 2)), Verdict::Settle, "the invoice is payable");
 }
@@ -269,10 +269,10 @@ fn a_decided_htlc_is_settled_when_it_is_replayed_after_a_restore() {
     let mut world = raised(1);
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     restore(&mut world);
-    assert!(world.state.is_reconciling());
+    assert!(world.state.restore.is_reconciling());
     connect(&mut world, 1);
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
-    assert!(!world.state.is_reconciling());
+    assert!(!world.state.restore.is_reconciling());
     world.end(1, 1, FinalOutcome::Settled);
     assert!(restored(&world).differences.is_empty());
 }
@@ -308,7 +308,7 @@ fn accepting_the_restore_stops_waiting_for_undetermined_htlcs() {
 #[test]
 fn an_on_chain_htlc_unknown_to_the_backup_is_listed_until_its_final_resolution() {
     let keys = |world: &MachineHarness| -> Vec<u64> {
-        world.state.refused_on_chain_since_restoration().map(|htlc| htlc.key.htlc_id).collect()
+        world.state.sets().refused_on_chain_since_restoration().map(|htlc| htlc.key.htlc_id).collect()
     };
     let mut world = raised(1);
     assert_eq!(details(world.judge(1, on_chain(whole_htlc(4, 4)))), DetailsCause::OnChain);

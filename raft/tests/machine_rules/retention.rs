@@ -17,7 +17,7 @@ fn a_failed_htlc_is_kept_until_six_blocks_after_its_expiry() {
     world.blocks(EXPIRY + 6);
     assert_eq!(world.fail_of(1, 0), DetailsCause::Canceled);
     world.blocks(EXPIRY + 7);
-    assert_eq!(world.state.htlc(&key(1, 0)), None);
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)), None);
     assert_eq!(details(world.judge(1, whole_htlc(1, 0))), DetailsCause::TooSoon, "the HTLC still fails");
 }
 
@@ -27,7 +27,7 @@ fn a_final_failed_htlc_is_kept_until_its_session_ends() {
     world.end(1, 0, FinalOutcome::Failed);
     assert_eq!(details(world.judge(1, whole_htlc(1, 0))), DetailsCause::Canceled, "a delayed repeat");
     world.down(1);
-    assert_eq!(world.state.htlc(&key(1, 0)), None);
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)), None);
     assert_eq!(world.propose_in(1, 1, vec![whole_htlc(1, 0)]), [HtlcReply::Stale]);
 }
 
@@ -38,7 +38,7 @@ fn an_unresolved_failed_htlc_is_kept_after_its_session_ends() {
     world.up(1, 1, 50);
     assert_eq!(world.fail_of(1, 0), DetailsCause::Canceled);
     world.end(1, 0, FinalOutcome::Failed);
-    assert_eq!(world.state.htlc(&key(1, 0)), None, "its session was over");
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)), None, "its session was over");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_tombstone_outlives_its_invoice() {
     world.pass(3_600_000);
     assert_eq!(details(world.judge(1, whole_htlc(1, 0))), DetailsCause::Canceled);
     world.pass(3_600_000);
-    assert!(world.state.invoice(&hash(1)).is_none());
+    assert!(world.state.receiving.invoice(&hash(1)).is_none());
     assert_eq!(details(world.judge(1, whole_htlc(1, 1))), DetailsCause::Expired, "the HTLC still fails");
 }
 
@@ -71,7 +71,7 @@ fn unresolved_htlcs_lists_every_htlc_without_a_final_resolution() {
     world.hold(1, whole_htlc(3, 2));
     world.settle(3);
     let unresolved = |world: &MachineHarness| -> Vec<u64> {
-        world.state.unresolved_htlcs(&node(1)).map(|htlc| htlc.key.htlc_id).collect()
+        world.state.receiving.unresolved_htlcs(&node(1)).map(|htlc| htlc.key.htlc_id).collect()
     };
     assert_eq!(unresolved(&world), [0, 1, 2]);
     world.end(1, 2, FinalOutcome::Settled);

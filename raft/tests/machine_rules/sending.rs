@@ -125,14 +125,14 @@ fn a_hash_has_one_open_attempt_and_is_paid_once() {
     world.sending(start(1, 5, 1_000, 1));
     assert_eq!(world.payment(1).outcome(), Some(&paid(1)));
     assert_eq!(
-        world.state.sending_totals(),
+        world.state.sending.sending_totals(),
         SendingTotals { succeeded: 1, sent_msat: 1_000, fees_msat: 10, ..Default::default() }
     );
 }
 
 #[test]
 fn a_partly_settled_payment_counts_with_its_settled_parts_from_level_13_on_and_after_retention() {
-    for (feature_level, sent_msat) in [(level::APPLICATIONS, 1_000), (level::SENT_AMOUNTS, 400)] {
+    for (feature_level, sent_msat) in [(level::SINCE.applications, 1_000), (level::SINCE.sent_amounts, 400)] {
         let mut world = MachineHarness::auto(1).at_level(feature_level);
         world.sending(budget(SHOP, "shop"));
         world.sending(start(1, 1, 1_000, 0));
@@ -142,8 +142,8 @@ fn a_partly_settled_payment_counts_with_its_settled_parts_from_level_13_on_and_a
         assert!(command.level() <= feature_level);
         assert_eq!(world.run(command), Reply::Done);
         let totals = SendingTotals { succeeded: 1, sent_msat, fees_msat: 10, ..Default::default() };
-        assert_eq!(world.state.sending_totals(), totals);
-        assert_eq!(world.state.budgets()[&SHOP].spent_msat(world.time_ms), sent_msat + 10);
+        assert_eq!(world.state.sending.sending_totals(), totals);
+        assert_eq!(world.state.sending.budgets()[&SHOP].spent_msat(world.time_ms), sent_msat + 10);
 
         world.run(Command::raise_feature_level());
         world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
@@ -159,7 +159,7 @@ fn a_partly_settled_payment_counts_with_its_settled_parts_from_level_13_on_and_a
 #[test]
 fn a_canceled_payment_gets_no_further_attempt_and_ends_only_with_its_open_one() {
     let cancel = |invoice, id| SendingCommand::Cancel { hash: hash(invoice), id: tag(id) };
-    assert_eq!(Command::Sending(Box::new(cancel(1, 1))).level(), level::CANCELED_PAYMENTS);
+    assert_eq!(Command::Sending(Box::new(cancel(1, 1))).level(), level::SINCE.canceled_payments);
     let mut world = with_budget();
     for number in 1..=3 {
         world.sending(start(number, number, 1_000, 0));
@@ -223,7 +223,7 @@ fn a_budget_reserves_amounts_and_fees_and_holds_in_any_24_hours() {
     assert_eq!(world.failure(3), Some(FailureReason::OverBudget));
     world.sending(end(2, 2, paid(2), None));
     world.sending(start(4, 4, 4_890, 0));
-    assert_eq!(world.state.reserved_msat(SHOP), 4_990, "the unused fee limit was released");
+    assert_eq!(world.state.sending.reserved_msat(SHOP), 4_990, "the unused fee limit was released");
     world.sending(end(4, 4, no_route(), None));
     world.jump(24 * HOUR_MS);
     world.sending(start(5, 5, 5_000, 0));
@@ -236,7 +236,7 @@ fn a_budget_reserves_amounts_and_fees_and_holds_in_any_24_hours() {
 #[test]
 fn a_budget_gets_three_quarters_of_the_payments_in_flight_that_the_others_leave() {
     use mux_raft::machine::level;
-    for (level, expected) in [(level::SHARES - 1, [1_501, 377]), (level::SHARES, [1_500, 375])] {
+    for (level, expected) in [(level::SINCE.shares - 1, [1_501, 377]), (level::SINCE.shares, [1_500, 375])] {
         let mut world = MachineHarness::auto(1).at_level(level);
         for (root_key, sent, expected) in [(SHOP, 1_501, expected[0]), (SHOP + 1, 377, expected[1])] {
             world.sending(budget(root_key, &root_key.to_string()));
@@ -247,9 +247,9 @@ fn a_budget_gets_three_quarters_of_the_payments_in_flight_that_the_others_leave(
                 let payment = NewPayment { hash, root_key, amount_msat, fee_limit_msat, ..new(1, 1, 1) };
                 world.sending(SendingCommand::Start { payment, follows: 0, attempt: Ok(request(1, 1)) });
             }
-            assert_eq!(world.state.reserved_msat(root_key), expected);
+            assert_eq!(world.state.sending.reserved_msat(root_key), expected);
             let refusal = world.state.payment_refusal(root_key, amount_msat, fee_limit_msat);
-            assert_eq!(refusal.is_some(), level == level::SHARES, "{refusal:?}");
+            assert_eq!(refusal.is_some(), level == level::SINCE.shares, "{refusal:?}");
         }
     }
 }
@@ -293,7 +293,7 @@ fn retention_prunes_failed_payments_but_never_a_paid_hash() {
         world.jump(HOUR_MS);
         world.jump(1);
     }
-    let tip = world.state.archive_tip();
+    let tip = world.state.books.archive_tip();
     assert!(tip.first >= 3 && tip.next == tip.first + 1, "{tip:?}");
     assert_eq!(world.cell().find_payment(&hash(2)), Ok(None));
     world.sending(start(1, 9, 1_000, 0));
@@ -331,7 +331,7 @@ fn a_node_is_exclusive_from_level_12_and_adoption_replaces_only_a_failure() {
     let declare = |is_exclusive| SendingCommand::SetExclusive { node: node(1), is_exclusive };
     let adopt = |invoice| SendingCommand::AdoptForeign { payment: new(invoice, 9, 1_000), node: node(2) };
     assert_eq!([declare(true), adopt(1)].map(|command| Command::Sending(Box::new(command)).level()), [12; 2]);
-    let mut world = MachineHarness::new(2).at_level(level::EXCLUSIVE_NODES);
+    let mut world = MachineHarness::new(2).at_level(level::SINCE.exclusive_nodes);
     world.sending(budget(SHOP, "shop"));
     (1..=3).for_each(|invoice| world.sending(start(invoice, 1, 1_000, 0)));
     world.sending(end(1, 1, no_route(), None));
@@ -344,15 +344,15 @@ fn a_node_is_exclusive_from_level_12_and_adoption_replaces_only_a_failure() {
 
     assert!(!world.try_sending(SendingCommand::SetExclusive { node: node(7), is_exclusive: true }));
     world.sending(declare(true));
-    assert!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap().is_exclusive(&node(1)));
+    assert!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap().sending.is_exclusive(&node(1)));
     world.sending(declare(false));
-    assert!(!world.state.is_exclusive(&node(1)));
+    assert!(!world.state.sending.is_exclusive(&node(1)));
     world.sending(declare(true));
     world.run(Command::RemoveFrontNode { node: node(1), force: true });
-    assert!(world.state.front_node(&node(1)).is_some(), "it has a payment in flight");
+    assert!(world.state.cluster.front_node(&node(1)).is_some(), "it has a payment in flight");
     world.sending(end(3, 1, no_route(), None));
     world.run(Command::RemoveFrontNode { node: node(1), force: true });
-    assert!(!world.state.is_exclusive(&node(1)));
+    assert!(!world.state.sending.is_exclusive(&node(1)));
 }
 
 #[test]
@@ -364,16 +364,16 @@ fn a_budget_remembers_its_latest_declined_sends_and_no_other_hash() {
     };
     world.sending(note(SHOP, &[hash(1)]));
     world.sending(note(SHOP + 2, &[hash(1)]));
-    assert!(world.state.was_declined(SHOP + 2, &hash(1)), "a macaroon can outlast its budget");
+    assert!(world.state.sending.was_declined(SHOP + 2, &hash(1)), "a macaroon can outlast its budget");
     world.jump(100 * HOUR_MS);
-    assert!(!world.state.was_declined(SHOP + 1, &hash(1)));
+    assert!(!world.state.sending.was_declined(SHOP + 1, &hash(1)));
 
     let numbered = |number: usize| PaymentHash([number.to_le_bytes(); 4].concat().try_into().unwrap());
     world.sending(note(SHOP, &(1..DECLINED_MAX).map(numbered).collect::<Vec<_>>()));
-    assert!(world.state.was_declined(SHOP, &hash(1)));
+    assert!(world.state.sending.was_declined(SHOP, &hash(1)));
     world.sending(note(SHOP, &[hash(2)]));
     for (hash, expected) in [(hash(1), false), (numbered(1), true), (hash(2), true), (hash(3), false)] {
-        assert_eq!(world.state.was_declined(SHOP, &hash), expected, "{hash}");
+        assert_eq!(world.state.sending.was_declined(SHOP, &hash), expected, "{hash}");
     }
 }
 

@@ -43,10 +43,10 @@ fn a_late_link_up_and_htlcs_from_a_former_link_owner_change_nothing() {
     let report = Command::LinkReport { node: node(1), session: 1, tip: None, inactive_channels: vec![] };
     assert_eq!(world.run(report), rejected(Rejection::StaleSession));
     assert_eq!(world.run(Command::LinkDown { node: node(1), session: 1 }), Reply::Done);
-    assert_eq!(world.state.front_node(&node(1)), before.front_node(&node(1)));
-    assert_eq!(world.state.htlc(&key(1, 0)), before.htlc(&key(1, 0)));
-    assert_eq!(world.state.htlc(&key(1, 1)), None);
-    assert_eq!(world.state.event_sequence(), before.event_sequence());
+    assert_eq!(world.state.cluster.front_node(&node(1)), before.cluster.front_node(&node(1)));
+    assert_eq!(world.state.receiving.htlc(&key(1, 0)), before.receiving.htlc(&key(1, 0)));
+    assert_eq!(world.state.receiving.htlc(&key(1, 1)), None);
+    assert_eq!(world.state.receiving.event_sequence(), before.receiving.event_sequence());
     world.hold(1, whole_htlc(1, 0));
     assert_eq!(world.settle(1), decided(1), "replayed in the current session");
 }
@@ -66,7 +66,7 @@ fn a_new_term_makes_sessions_unconfirmed_until_the_next_link_report() {
     let mut world = accepted();
     world.next_term();
     assert_eq!(obstacle(&world, 1), Some(ObstacleCause::Unconfirmed));
-    assert!(!world.state.is_link_live(&node(1)));
+    assert!(!world.state.nodes().is_link_live(&node(1)));
     assert_eq!(world.settle(1), GATE_CLOSED);
     assert_eq!(world.propose(1, whole_htlc(1, 0)), HtlcReply::Held, "the session is still current");
     assert_eq!(world.settle(1), GATE_CLOSED);
@@ -141,11 +141,11 @@ fn a_virtual_scid_identifies_exactly_one_policy_of_one_node() {
     assert!(matches!(world.run(put(1, 5)), Reply::Rejected(Rejection::Invalid(_))));
     assert!(matches!(world.run(put(2, 0)), Reply::Rejected(Rejection::Invalid(_))), "node 2 owns scid 2");
     assert_eq!(world.run(put(100, 5)), Reply::Done);
-    let front = world.state.front_node(&node(1)).unwrap();
+    let front = world.state.cluster.front_node(&node(1)).unwrap();
     assert_eq!(front.policy.scid, 100);
     assert_eq!(front.policy_of(1).unwrap().fee_base_msat, 0, "the old policy stays valid");
     assert_eq!(world.run(put(1, 0)), Reply::Done);
-    let front = world.state.front_node(&node(1)).unwrap();
+    let front = world.state.cluster.front_node(&node(1)).unwrap();
     assert_eq!((front.policy.scid, front.former_policies.len()), (1, 1));
 }
 
@@ -159,12 +159,12 @@ fn a_replica_holding_the_stream_can_claim_the_link_unless_a_newer_session_exists
     let mut world = MachineHarness::new(1);
     let former = world.session(1);
     assert_eq!(claim(&mut world, 2, 40, former), Reply::Session(former + 1));
-    let front = world.state.front_node(&node(1)).unwrap();
+    let front = world.state.cluster.front_node(&node(1)).unwrap();
     assert_eq!((front.assigned, front.session.as_ref().unwrap().owner), (Some(2), 2));
     assert_eq!(claim(&mut world, 2, 40, former), Reply::Session(former + 1), "a retry succeeds");
     assert_eq!(claim(&mut world, 3, 41, former), rejected(Rejection::StaleSession), "a late claim fails");
     assert_eq!(world.up(1, 1, 1), rejected(Rejection::NotAssigned), "the former owner");
-    assert_eq!(world.state.front_node(&node(1)).unwrap().assigned, Some(2));
+    assert_eq!(world.state.cluster.front_node(&node(1)).unwrap().assigned, Some(2));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_late_claim_does_not_take_the_link_from_a_newly_assigned_owner() {
     world.assign(1, 3);
     world.up(1, 3, 30);
     assert_eq!(claim(&mut world, 2, 40, former), rejected(Rejection::StaleSession));
-    assert_eq!(world.state.front_node(&node(1)).unwrap().assigned, Some(3));
+    assert_eq!(world.state.cluster.front_node(&node(1)).unwrap().assigned, Some(3));
     let unknown = Command::ClaimLink { node: node(9), replica: 2, stream: RequestId([0; 16]), replaces: 0 };
     assert_eq!(world.run(unknown), rejected(Rejection::UnknownFrontNode(node(9))));
 }

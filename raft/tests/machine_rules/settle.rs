@@ -137,12 +137,12 @@ fn decision_indexes_are_contiguous() {
     }
     world.cancel(2, CancelScope::Invoice);
     assert_eq!((world.settle(3), world.settle(1)), (decided(1), decided(2)));
-    let order: Vec<_> = world.state.decided_from(1).map(|invoice| invoice.hash).collect();
+    let order: Vec<_> = world.state.receiving.decided_from(1).map(|invoice| invoice.hash).collect();
     assert_eq!(order, [hash(3), hash(1)]);
-    assert_eq!(world.state.decided_from(2).count(), 1);
+    assert_eq!(world.state.receiving.decided_from(2).count(), 1);
     world.end(1, 1, FinalOutcome::Settled);
     world.end(1, 3, FinalOutcome::Settled);
-    let order: Vec<_> = world.state.settled_after(0).map(|invoice| invoice.hash).collect();
+    let order: Vec<_> = world.state.receiving.settled_after(0).map(|invoice| invoice.hash).collect();
     assert_eq!(order, [hash(1), hash(3)]);
 }
 

@@ -28,7 +28,7 @@ fn each_invoice_gets_one_settle_index_across_changes_of_settled_at_decision() {
     }
     let indexes = [1, 2, 3, 4].map(|invoice| {
         let invoice = world.find(invoice);
-        (invoice.settle_index, world.state.settled_early_at_ms(&invoice).is_some())
+        (invoice.settle_index, world.state.receiving.settled_early_at_ms(&invoice).is_some())
     });
     assert_eq!(indexes, [(2, true), (1, false), (3, true), (4, false)]);
 }

@@ -3,7 +3,7 @@
 use super::applications::shared_cluster;
 use super::*;
 use mux_raft::machine::RequestId;
-use mux_raft::machine::archive::ArchiveLookup as _;
+use mux_raft::machine::model::archive::ArchiveLookup as _;
 
 fn numbered<const LEN: usize>(number: u64) -> [u8; LEN] {
     let mut bytes = [0xee; LEN];
@@ -69,7 +69,7 @@ fn a_deleted_tombstone_needs_no_more_entries_and_is_released_when_it_expires() {
     assert_eq!(repeated, Some(rejected(Rejection::UnknownInvoice(hash(1)))));
     world.time_ms += 7_200_000;
     world.pass(1_000);
-    assert!(!world.state.is_deleted(&hash(1)));
+    assert!(!world.state.receiving.is_deleted(&hash(1)));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn reply_without_effect_predicts_the_applied_reply_for_exactly_the_no_op_command
             let entry =
                 Envelope { format: COMMAND_FORMAT, time_ms: world.time_ms, request_id: None, command };
             let outcome = state.apply(at, Some(&entry), world.archive.as_ref()).unwrap();
-            let has_effect = outcome.events || state.is_deleted(&hash);
+            let has_effect = outcome.events || state.receiving.is_deleted(&hash);
             assert_eq!(
                 predicted,
                 outcome.reply.filter(|_| !has_effect),
@@ -148,7 +148,7 @@ fn reply_without_effect_predicts_the_applied_reply_for_exactly_the_no_op_command
             );
         }
     }
-    assert!(world.archive.invoice(world.state.archive_tip(), &hash(4)).unwrap().is_some());
+    assert!(world.archive.invoice(world.state.books.archive_tip(), &hash(4)).unwrap().is_some());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! HTLC and never replay it.
 
 use super::*;
-use mux_raft::machine::restoring::DifferenceKind;
+use mux_raft::machine::restore::status::DifferenceKind;
 
 /// Returns a state that was restored half an hour after its backup, with HTLC 1 of invoice 1 undetermined indefinitely.
 fn with_doubt(mut before: impl FnMut(&mut MachineHarness)) -> MachineHarness {
@@ -20,7 +20,7 @@ fn an_undetermined_htlc_that_lnd_never_replays_blocks_only_its_own_set() {
     let mut world = with_doubt(|world| world.hold(2, part(3, 1, 400, 1000)));
     assert_eq!(world.judge(1, whole_htlc(2, 2)), Verdict::Settle);
     world.hold(2, part(1, 2, 600, 1000));
-    let report = world.state.gate_report(&hash(1)).unwrap();
+    let report = world.state.sets().gate_report(&hash(1)).unwrap();
     assert_eq!(report.obstacles[0].cause, ObstacleCause::Reconciling);
     let cancel = world.cancel(1, CancelScope::Invoice);
     assert!(matches!(cancel, Reply::Rejected(Rejection::Invalid(_))), "another part may have been settled");
@@ -63,7 +63,7 @@ fn a_part_that_went_on_chain_while_its_set_was_undetermined_fails_when_the_wait_
     world.propose(2, part(3, 2, 400, 1000));
     assert_eq!(world.fail_of(2, 1), DetailsCause::OnChain);
     assert_eq!(world.verdict(2, 2), None);
-    assert!(world.state.is_reconciling());
+    assert!(world.state.restore.is_reconciling());
 }
 
 /// The original cluster had settled the HTLC, but LND's peer had not signed yet, so the channel still listed it.
@@ -72,10 +72,10 @@ fn lnd_settling_a_replayed_part_of_a_restored_set_proves_the_decision() {
     let mut world = with_doubt(|world| world.hold(2, part(1, 1, 300, 1000)));
     world.hold(1, part(1, 1, 400, 1000));
     world.hold(2, part(1, 1, 300, 1000));
-    assert!(!world.state.is_reconciling());
+    assert!(!world.state.restore.is_reconciling());
     world.end(1, 1, FinalOutcome::Settled);
     assert_eq!(world.verdict(2, 1), Some(Verdict::Settle), "the preimage is revealed");
-    assert_eq!(world.state.restored().unwrap().differences[0].kind, DifferenceKind::SettledSince);
+    assert_eq!(world.state.restore.restored().unwrap().differences[0].kind, DifferenceKind::SettledSince);
     assert!(world.alarms.is_empty());
     // The original cluster cannot have decided a set that began after the restore.
     world.hold(1, part(2, 2, 400, 1000));

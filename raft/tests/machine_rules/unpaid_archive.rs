@@ -18,7 +18,7 @@ fn stored(invoice: u8, htlc_id: u64) -> ProposedHtlc {
 }
 
 fn is_in_memory(world: &MachineHarness, invoice: u8) -> bool {
-    world.state.invoice(&hash(invoice)).is_some()
+    world.state.receiving.invoice(&hash(invoice)).is_some()
 }
 
 fn count(world: &MachineHarness, state: InvoiceState) -> u64 {
@@ -28,12 +28,12 @@ fn count(world: &MachineHarness, state: InvoiceState) -> u64 {
 #[test]
 fn an_unpaid_invoice_stays_archived_until_its_first_htlc_arrives() {
     let mut world = with_open(5, 3);
-    assert_eq!((world.state.resting_count(), count(&world, InvoiceState::Open)), (3, 3));
+    assert_eq!((world.state.books.resting_count(), count(&world, InvoiceState::Open)), (3, 3));
     assert!((1..=3).all(|invoice| !is_in_memory(&world, invoice)));
     assert_eq!((world.state_of(2), world.find(2).payment_request.as_str()), (InvoiceState::Open, "lnbc1"));
     world.hold(1, part(2, 1, 400, 1000));
     assert_eq!(world.invoice(2).set.as_ref().unwrap().parts.len(), 1);
-    assert_eq!((world.state.resting_count(), count(&world, InvoiceState::Open)), (2, 3));
+    assert_eq!((world.state.books.resting_count(), count(&world, InvoiceState::Open)), (2, 3));
     assert_eq!(world.judge(1, part(2, 2, 600, 1000)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
     world.end(1, 2, FinalOutcome::Settled);
@@ -46,7 +46,7 @@ fn an_unpaid_invoice_stays_archived_until_its_first_htlc_arrives() {
 #[test]
 fn below_level_5_unpaid_invoices_stay_in_memory() {
     let world = with_open(4, 3);
-    assert_eq!(world.state.resting_count(), 0);
+    assert_eq!(world.state.books.resting_count(), 0);
     assert!((1..=3).all(|invoice| is_in_memory(&world, invoice)));
 }
 
@@ -63,7 +63,7 @@ fn commands_and_htlcs_for_an_archived_unpaid_invoice_get_the_same_replies_as_in_
     assert_eq!(world.cancel(1, CancelScope::Invoice), Reply::Done);
     assert_eq!(details(world.judge(1, stored(1, 2))), DetailsCause::Canceled);
     assert_eq!(world.judge(1, stored(2, 3)), Verdict::Settle);
-    assert_eq!(world.state.resting_count(), 0);
+    assert_eq!(world.state.books.resting_count(), 0);
 }
 
 #[test]
@@ -77,10 +77,10 @@ fn invoices_that_expire_together_are_processed_in_batches_and_are_unpayable_mean
     assert_eq!(details(world.judge(1, stored(200, 1))), DetailsCause::Expired);
     assert_eq!(world.settle(199), rejected(Rejection::WrongState(InvoiceState::Expired)));
     assert_eq!([199, 200].map(|invoice| world.state_of(invoice)), [InvoiceState::Expired; 2]);
-    let mut left = vec![world.state.resting_count()];
+    let mut left = vec![world.state.books.resting_count()];
     while world.state.has_backlog() {
         world.run(Command::Tick);
-        left.push(world.state.resting_count());
+        left.push(world.state.books.resting_count());
     }
     assert_eq!(left, [198, 134, 70, 6, 0]);
     assert_eq!(count(&world, InvoiceState::Expired), 200);
@@ -92,12 +92,12 @@ fn raising_the_level_archives_open_invoices_in_batches_except_those_being_paid()
     let mut world = with_open(4, 150);
     world.hold(1, part(7, 1, 400, 1000));
     world.run(Command::raise_feature_level());
-    assert!((63..=64).contains(&world.state.resting_count()), "invoices are archived in batches");
+    assert!((63..=64).contains(&world.state.books.resting_count()), "invoices are archived in batches");
     let copy = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
     assert_eq!(copy, world.state);
     world.run(Command::Tick);
     world.run(Command::Tick);
-    assert_eq!(world.state.resting_count(), 149);
+    assert_eq!(world.state.books.resting_count(), 149);
     assert!(is_in_memory(&world, 7));
     // An invoice that was loaded from the archive stays in memory.
     assert_eq!(details(world.judge(1, part(8, 2, 1000, 5000))), DetailsCause::WrongTotal);
@@ -114,7 +114,7 @@ fn a_state_decoded_from_a_snapshot_handles_archived_unpaid_invoices_identically(
     assert_eq!(world.state.for_snapshot().encode_snapshot(), bytes);
     let mut copy = world.clone();
     copy.state = State::decode_snapshot(&bytes).unwrap();
-    copy.archive.check(copy.state.archive_tip()).unwrap();
+    copy.archive.check(copy.state.books.archive_tip()).unwrap();
     for world in [&mut world, &mut copy] {
         world.judge(1, stored(11, 1));
         world.pass(3_600_000);
@@ -134,8 +134,8 @@ fn an_unpaid_invoice_is_loaded_into_memory_when_retention_prunes_its_record() {
     assert!(!is_in_memory(&world, 1));
     world.pass(200_000);
     assert!(is_in_memory(&world, 1));
-    assert_eq!((world.state.resting_count(), count(&world, InvoiceState::Open)), (0, 1));
-    assert_eq!(world.state.archive_tip().first, 1);
+    assert_eq!((world.state.books.resting_count(), count(&world, InvoiceState::Open)), (0, 1));
+    assert_eq!(world.state.books.archive_tip().first, 1);
     world.pass(10 * 3_600_000);
     assert_eq!(count(&world, InvoiceState::Open), 0);
 }
@@ -145,7 +145,7 @@ fn voiding_after_a_restore_cancels_archived_unpaid_invoices() {
     let mut world = with_open(5, 200);
     world.state.begin_anew();
     assert_eq!(world.void_open(), 200);
-    assert_eq!((world.state.resting_count(), count(&world, InvoiceState::Canceled)), (0, 200));
+    assert_eq!((world.state.books.resting_count(), count(&world, InvoiceState::Canceled)), (0, 200));
     assert!((1..=200).all(|invoice| !is_in_memory(&world, invoice)), "all are archived again");
     world.run(Command::Tick);
     assert_eq!(world.state_of(1), InvoiceState::Canceled);

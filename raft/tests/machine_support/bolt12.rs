@@ -2,7 +2,7 @@
 
 use super::node;
 use mux_raft::machine::applications::ApplicationCommand;
-use mux_raft::machine::offers::{OfferId, OfferPayment, OfferRecord};
+use mux_raft::machine::applications::offers::{OfferId, OfferPayment, OfferRecord};
 use mux_raft::types::{ApplicationId, Msat};
 
 fn padded<const BYTES: usize>(number: u64) -> [u8; BYTES] {

@@ -6,10 +6,10 @@ pub mod bolt12;
 
 use mux_raft::archive::{Archive, MemoryArchive};
 use mux_raft::machine::applications::ApplicationCommand;
-use mux_raft::machine::archive::ArchiveLookup as _;
 use mux_raft::machine::command::*;
+use mux_raft::machine::model::archive::ArchiveLookup as _;
+use mux_raft::machine::model::reply::*;
 use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
 use mux_raft::machine::{FatalApply, LogPosition, State};
 use mux_raft::types::*;
 use std::sync::Arc;
@@ -182,7 +182,7 @@ impl MachineHarness {
     }
 
     pub fn report_all(&mut self) {
-        let fronts: Vec<_> = self.state.front_nodes().cloned().collect();
+        let fronts: Vec<_> = self.state.cluster.front_nodes().cloned().collect();
         for front in fronts {
             let Some(session) = front.session else { continue };
             let tip =
@@ -211,7 +211,7 @@ impl MachineHarness {
     }
 
     pub fn session(&self, number: u8) -> SessionId {
-        self.state.front_node(&node(number)).unwrap().last_session
+        self.state.cluster.front_node(&node(number)).unwrap().last_session
     }
 
     pub fn report(&mut self, number: u8, height: BlockHeight) -> Reply {
@@ -231,7 +231,7 @@ impl MachineHarness {
     }
 
     pub fn blocks(&mut self, height: BlockHeight) {
-        for front in self.state.front_nodes().map(|front| front.node.0[0]).collect::<Vec<_>>() {
+        for front in self.state.cluster.front_nodes().map(|front| front.node.0[0]).collect::<Vec<_>>() {
             self.report(front, height);
         }
     }
@@ -299,14 +299,14 @@ impl MachineHarness {
     }
 
     pub fn invoice(&self, invoice: u8) -> &Invoice {
-        self.state.invoice(&hash(invoice)).unwrap()
+        self.state.receiving.invoice(&hash(invoice)).unwrap()
     }
 
     /// Returns an invoice from memory or from the archive.
     pub fn find(&self, invoice: u8) -> Invoice {
         let archived =
-            || self.archive.invoice(self.state.archive_tip(), &hash(invoice)).unwrap().unwrap().invoice;
-        self.state.invoice(&hash(invoice)).cloned().unwrap_or_else(archived)
+            || self.archive.invoice(self.state.books.archive_tip(), &hash(invoice)).unwrap().unwrap().invoice;
+        self.state.receiving.invoice(&hash(invoice)).cloned().unwrap_or_else(archived)
     }
 
     pub fn state_of(&self, invoice: u8) -> InvoiceState {
@@ -315,7 +315,7 @@ impl MachineHarness {
 
     /// Cancels all open invoices, as a restore optionally does.
     pub fn void_open(&mut self) -> u64 {
-        let voided = self.state.resting_count() + self.state.void_open();
+        let voided = self.state.books.resting_count() + self.state.void_open();
         loop {
             let records = self.state.void_resting(self.archive.as_ref()).unwrap();
             if records.is_empty() {
@@ -326,7 +326,7 @@ impl MachineHarness {
     }
 
     pub fn verdict(&self, number: u8, htlc_id: u64) -> Option<Verdict> {
-        self.state.verdict(&key(number, htlc_id))
+        self.state.receiving.verdict(&key(number, htlc_id))
     }
 
     pub fn fail_of(&self, number: u8, htlc_id: u64) -> DetailsCause {
@@ -334,8 +334,8 @@ impl MachineHarness {
     }
 
     pub fn last_events(&self, count: u64) -> Vec<EventKind> {
-        let from = self.state.event_sequence() - count;
-        self.state.events_after(from).map(|event| event.kind.clone()).collect()
+        let from = self.state.receiving.event_sequence() - count;
+        self.state.receiving.events_after(from).map(|event| event.kind.clone()).collect()
     }
 }
 

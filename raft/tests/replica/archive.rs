@@ -1,8 +1,8 @@
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices::{add_and_cancel, hash, key, listed, pay, raise, replay, run};
 use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::model::reply::HtlcReply;
 use mux_raft::machine::model::{InvoiceState, Verdict};
-use mux_raft::machine::reply::HtlcReply;
 use mux_raft::machine::{ArchiveTip, Command, Reply};
 use mux_raft::replica::SnapshotConfig;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ pub(crate) const FREQUENT: SnapshotConfig =
     SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };
 
 pub(crate) fn tip(cluster: &Cluster, id: u64) -> ArchiveTip {
-    cluster.replica(id).state().read(|state| *state.archive_tip())
+    cluster.replica(id).state().read(|state| *state.books.archive_tip())
 }
 
 fn end(cluster: &Cluster, id: u64) -> u64 {
@@ -76,7 +76,7 @@ async fn a_new_replica_fetches_the_archive_from_its_peers_and_serves_reads_from_
     let htlc = cluster.replica(4).state().find_htlc(&key(2_999)).unwrap().unwrap();
     assert_eq!(htlc.verdict, Some(Verdict::Settle));
     let events = cluster.replica(4).state().list_events(0, usize::MAX).unwrap();
-    let last = cluster.replica(4).state().read(|state| state.event_sequence());
+    let last = cluster.replica(4).state().read(|state| state.receiving.event_sequence());
     assert!(events.iter().map(|event| event.sequence).eq(1..=last), "events without a gap");
     assert_eq!(replay(&cluster, leader, 77).await, HtlcReply::Decided(Verdict::Settle));
     cluster.converged().await;

@@ -7,7 +7,7 @@ use crate::restoring::restore;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::backup::{BackupError, BackupFrames, BackupLabel, inspect};
 use mux_raft::consensus::{Consensus as _, StateCell};
-use mux_raft::machine::archive::ArchiveRecord;
+use mux_raft::machine::model::archive::ArchiveRecord;
 use mux_raft::machine::model::{Event, InvoiceState};
 use mux_raft::machine::{Command, Reply, State};
 use mux_raft::testing::NEVER_MS;
@@ -40,7 +40,7 @@ fn begin(cluster: &Cluster) -> StartedBackup {
             break (state, frames);
         }
     };
-    let tip = *state.archive_tip();
+    let tip = *state.books.archive_tip();
     let records = (tip.first..tip.next).map(|number| cell.archive().record(number).unwrap()).collect();
     let then = StateCell::new(state.clone(), Arc::clone(cell.archive()));
     let (invoices, events) = (all(&then), then.list_events(0, usize::MAX).unwrap());
@@ -94,7 +94,7 @@ async fn a_backup_reflects_one_log_index_despite_concurrent_commits_archiving_an
     let backup = write(&cluster, &bytes);
     let summary = inspect(&backup, None).unwrap();
     assert_eq!((summary.header.at, summary.header.state_hash), (at, state.chain_hash()));
-    assert_eq!((summary.records, &summary.header.archive), (700, state.archive_tip()));
+    assert_eq!((summary.records, &summary.header.archive), (700, state.books.archive_tip()));
     assert!(summary.state == state, "the state differs from that at entry {}", at.index);
 
     cluster.stop(1).await;

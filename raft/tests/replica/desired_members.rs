@@ -5,7 +5,6 @@ use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
-use mux_raft::machine::level;
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, RefusalKind};
 use mux_raft::types::ReplicaId;
 use std::time::{Duration, Instant};
@@ -23,7 +22,7 @@ async fn start() -> Cluster {
     cluster.start_each(1..=3).await;
     cluster.leader().await;
     let is_known = |state: &State| {
-        state.feature_level() >= level::WANTED && (1..=3).all(|id| state.store_of(id).is_some())
+        state.rules.desired_members && (1..=3).all(|id| state.cluster.members.store_of(id).is_some())
     };
     cluster.until_all("the cluster supports desired members and has recorded all stores", is_known).await;
     cluster

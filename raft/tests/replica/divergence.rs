@@ -41,11 +41,11 @@ fn damage(cluster: &Cluster, id: u64) {
 /// Changes an invoice on one replica without changing the rolling hash.
 fn alter(cluster: &Cluster, id: u64, hash: PaymentHash, change: impl FnOnce(&mut Invoice)) {
     cluster.replica(id).cell().write(|state| {
-        let sound = state.invoice(&hash).unwrap().clone();
+        let sound = state.receiving.invoice(&hash).unwrap().clone();
         let mut other = sound.clone();
         change(&mut other);
         replace(state, &postcard::to_vec(&sound).unwrap(), &postcard::to_vec(&other).unwrap());
-        assert!(*state.invoice(&hash).unwrap() == other && other != sound);
+        assert!(*state.receiving.invoice(&hash).unwrap() == other && other != sound);
     });
 }
 
@@ -151,10 +151,11 @@ async fn a_diverged_invoice_on_a_follower_is_detected_only_when_the_invoice_is_a
     let _metrics = metrics::set_default_local_recorder(&recorder);
     let mut cluster = Cluster::prepare(3);
     // Stay below the feature level that archives unpaid invoices, so that the test can alter one in memory.
-    cluster.levels = (1..=3).map(|id| (id, level::RESTING - 1)).collect();
+    cluster.levels = (1..=3).map(|id| (id, level::SINCE.unpaid_archive - 1)).collect();
     cluster.start_all().await;
     let leader = cluster.leader().await;
-    eventually("the level rises", || cluster.status(leader).feature_level == level::RESTING - 1).await;
+    eventually("the level rises", || cluster.status(leader).feature_level == level::SINCE.unpaid_archive - 1)
+        .await;
     add_until(&cluster, leader, 1, 100, NEVER_MS).await.unwrap();
     cluster.converged().await;
     let follower = cluster.follower().await;

@@ -135,14 +135,17 @@ async fn a_data_directory_serves_one_replica_of_one_cluster_at_a_time() {
 
 /// Waits until the Raft log has recorded the store id of every replica.
 async fn stores_are_known(cluster: &Cluster) {
-    let knows = |state: &State| (1..=3).all(|id| state.store_of(id).is_some());
+    let knows = |state: &State| (1..=3).all(|id| state.cluster.members.store_of(id).is_some());
     cluster.until_all("the stores are known", knows).await;
 }
 
 /// Waits until the Raft log has recorded the store id and the log position of every replica, which takes 5 s.
 async fn known_to_all(cluster: &Cluster) {
-    let is_known =
-        |state: &State| (1..=3).all(|id| state.store_of(id).is_some() && state.log_end_of(id).is_some());
+    let is_known = |state: &State| {
+        (1..=3).all(|id| {
+            state.cluster.members.store_of(id).is_some() && state.cluster.members.log_end_of(id).is_some()
+        })
+    };
     cluster.until_all("the log positions are known", is_known).await;
 }
 
@@ -347,7 +350,7 @@ async fn a_replica_started_from_a_stale_disk_copy_is_refused_after_a_full_cluste
                 cluster
                     .replica(*id)
                     .state()
-                    .read(|state| state.log_end_of(2).is_some_and(|noted| noted >= end))
+                    .read(|state| state.cluster.members.log_end_of(2).is_some_and(|noted| noted >= end))
             })
         })
         .await;

@@ -7,8 +7,8 @@ use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::machine::command::{
     CancelScope, ChainTip, FinalOutcome, HTLCS_PER_ENTRY_MAX, HtlcFinal, ProposedHtlc,
 };
+use mux_raft::machine::model::reply::HtlcReply;
 use mux_raft::machine::model::{FrontNodePolicy, Verdict};
-use mux_raft::machine::reply::HtlcReply;
 use mux_raft::machine::{Command, Reply};
 use mux_raft::testing::{add_invoice, part};
 use mux_raft::types::{CircuitKey, Msat, NodePubkey, ReplicaId};
@@ -128,7 +128,8 @@ fn whole_htlc(number: u64) -> ProposedHtlc {
 
 /// Replays the HTLC of an archived invoice on the existing link, and returns the response.
 pub(crate) async fn replay(cluster: &Cluster, id: ReplicaId, number: u64) -> HtlcReply {
-    let front = |state: &mux_raft::machine::State| state.front_node(&NODE).map(|front| front.last_session);
+    let front =
+        |state: &mux_raft::machine::State| state.cluster.front_node(&NODE).map(|front| front.last_session);
     let session = cluster.replica(id).state().read(front).unwrap();
     match run(cluster, id, Command::OfferHtlcs { node: NODE, session, offers: vec![whole_htlc(number)] })
         .await

@@ -165,7 +165,7 @@ async fn a_follower_clock_jump_of_hours_affects_neither_log_time_nor_leadership(
 #[tokio::test(start_paused = true)]
 async fn with_front_nodes_log_time_steps_only_on_their_report_or_an_operators_confirmation() {
     use mux_raft::clock::{Clock as _, OutsideTime};
-    use mux_raft::machine::{Command, clock::ClockCommand, model::FrontNodePolicy};
+    use mux_raft::machine::{Command, cluster::clock::ClockCommand, model::FrontNodePolicy};
     const HOUR_MS: u64 = 3_600_000;
     let cluster = Cluster::start(3).await;
     let leader = cluster.replica(cluster.working_leader().await);

@@ -18,7 +18,8 @@ async fn start(count: u64) -> Cluster {
     let cluster = Cluster::start_with(count, |config| config.comes_back = true).await;
     cluster.leader().await;
     let is_known = |state: &State| {
-        state.feature_level() == COMMAND_FORMAT && (1..=count).all(|id| state.store_of(id).is_some())
+        state.feature_level() == COMMAND_FORMAT
+            && (1..=count).all(|id| state.cluster.members.store_of(id).is_some())
     };
     cluster.until_all("all are known", is_known).await;
     cluster
@@ -68,7 +69,7 @@ async fn a_named_replica_rejoins_under_a_new_id_after_each_disk_loss() {
     cluster.leader().await;
     cluster.commit(1).await;
     cluster.converged().await;
-    let retired = cluster.replica(1).state().read(|state| state.retired_replicas().clone());
+    let retired = cluster.replica(1).state().read(|state| state.cluster.members.retired_replicas().clone());
     assert!(
         retired.contains(&2)
             && retired.contains(&first)

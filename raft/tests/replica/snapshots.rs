@@ -4,8 +4,8 @@ use crate::invoices::run;
 use futures::future::join_all;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::ChainTip;
+use mux_raft::machine::model::reply::HtlcReply;
 use mux_raft::machine::model::{FrontNodePolicy, Verdict};
-use mux_raft::machine::reply::HtlcReply;
 use mux_raft::machine::{Command, Reply, RequestId};
 use mux_raft::testing::part;
 use mux_raft::types::{CircuitKey, NodePubkey};
@@ -65,7 +65,8 @@ async fn a_lagging_link_owner_learns_from_a_snapshot_that_its_held_part_is_settl
     assert_eq!(up, Reply::Session(1));
     assert_eq!(propose_htlc(&cluster, leader, 0).await, HtlcReply::Held);
     let key = CircuitKey { node: NODE, chan_id: 7, htlc_id: 0 };
-    let held = || cluster.replica(lagging).state().read(|state| state.htlc(&key).map(|htlc| htlc.verdict));
+    let held =
+        || cluster.replica(lagging).state().read(|state| state.receiving.htlc(&key).map(|htlc| htlc.verdict));
     eventually("the part is held", || held() == Some(None)).await;
     // Partition the lagging replica while the others decide to settle and purge the entry with that decision.
     let mut watch = cluster.replica(lagging).state().watch();

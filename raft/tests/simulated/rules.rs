@@ -218,7 +218,9 @@ fn a_replica_with_an_empty_disk_rejoins_while_the_leader_has_only_an_intermitten
         cluster.start_all().await;
         cluster.at_the_highest_level().await;
         let leader = cluster.leader().await;
-        let known = |id: u64| cluster.running[&leader].state().read(|state| state.store_of(id).is_some());
+        let known = |id: u64| {
+            cluster.running[&leader].state().read(|state| state.cluster.members.store_of(id).is_some())
+        };
         eventually("the Raft log has recorded all store ids", || (1..=3).all(known)).await;
         let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
         cluster.kill(lost).await;

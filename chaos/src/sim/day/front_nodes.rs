@@ -2,8 +2,8 @@ use super::{DaySimulation, MINUTE_MS};
 use crate::sim::coverage::Condition;
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::{ChainTip, Command};
+use mux_raft::machine::model::reply::{Rejection, Reply};
 use mux_raft::machine::model::{FrontNodePolicy, HEIGHT_FRESH_MS};
-use mux_raft::machine::reply::{Rejection, Reply};
 use mux_raft::types::{BlockHeight, LogTimeMs, NodePubkey, ReplicaId, SessionId};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -127,7 +127,7 @@ impl DaySimulation {
     fn claims(&mut self, at: usize, by: (ReplicaId, RequestId)) {
         let front = &mut self.fronts[at];
         front.session = None;
-        let replaces = self.state.front_node(&front.node).map_or(0, |front| front.last_session);
+        let replaces = self.state.cluster.front_node(&front.node).map_or(0, |front| front.last_session);
         front.claims.push(PendingClaim { by, replaces, steps: self.rng.random_range(CLAIM_STEPS) });
     }
 

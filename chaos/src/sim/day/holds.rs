@@ -1,8 +1,8 @@
 use super::{DAY_MS, DaySimulation};
 use crate::sim::coverage::Condition;
 use mux_raft::machine::command::{Command, FinalOutcome, HtlcFinal, NewInvoice, ProposedHtlc};
+use mux_raft::machine::model::reply::{HtlcReply, Reply};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms, Verdict};
-use mux_raft::machine::reply::{HtlcReply, Reply};
 use mux_raft::types::{BlockHeight, CircuitKey, Msat, PaymentHash, PaymentSecret, Preimage};
 use rand::RngExt as _;
 use std::ops::RangeInclusive;
@@ -161,8 +161,8 @@ impl DaySimulation {
     fn end(&mut self, hash: PaymentHash) {
         let Some(hold) = self.holds.remove(&hash) else { return };
         let (node, htlc_id) = (self.fronts[hold.front].node, hold.htlc_id);
-        let settled =
-            self.state.verdict(&CircuitKey { node, chan_id: CHAN_ID, htlc_id }) == Some(Verdict::Settle);
+        let settled = self.state.receiving.verdict(&CircuitKey { node, chan_id: CHAN_ID, htlc_id })
+            == Some(Verdict::Settle);
         let outcome = if settled { FinalOutcome::Settled } else { FinalOutcome::Failed };
         self.apply(Command::HtlcFinals {
             node,

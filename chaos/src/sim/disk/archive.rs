@@ -1,12 +1,11 @@
 use super::state::SimDisk;
 use mux_raft::archive::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, MemoryArchive, OpenArchive};
-use mux_raft::machine::archive::{
+use mux_raft::machine::books::ledger::LedgerPage;
+use mux_raft::machine::model::Event;
+use mux_raft::machine::model::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
-use mux_raft::machine::extension::RecordExtension;
-use mux_raft::machine::ledger::LedgerPage;
-use mux_raft::machine::model::Event;
-use mux_raft::machine::parts::Part;
+use mux_raft::machine::model::parts::Part;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::replica::FatalErrorLatch;
 use mux_raft::types::{ApplicationId, CircuitKey, PaymentHash};
@@ -164,8 +163,8 @@ impl ArchiveLookup for SimArchive {
         self.content.record(number)
     }
 
-    fn extension(&self, number: u64) -> Result<RecordExtension, ArchiveUnreadable> {
-        self.content.extension(number)
+    fn has_extension(&self, number: u64) -> Result<bool, ArchiveUnreadable> {
+        self.content.has_extension(number)
     }
 }
 

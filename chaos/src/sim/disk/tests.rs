@@ -2,7 +2,7 @@ use super::archive::ArchiveOpener;
 use super::*;
 use crate::sim::host::CrashKind;
 use crate::sim::random;
-use mux_raft::machine::archive::{ArchiveRecord, ArchiveTip, NewRecord, roll};
+use mux_raft::machine::model::archive::{ArchiveRecord, ArchiveTip, NewRecord, roll};
 use mux_raft::store::{Change, Engine, EngineError, Mark, Record, StoreContents, StoreOwner};
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -7,10 +7,10 @@ use crate::cluster::ReplicaClient;
 use crate::payer::PaymentPlan;
 use crate::payer::invoice::{InvoiceRouteHint, PayableInvoice};
 use crate::sim::lnd::{LndHost, SimChain};
+use mux_raft::machine::applications::offers::{NOTE_BYTES_MAX, OfferId, OfferPayment};
 use mux_raft::machine::level;
 use mux_raft::machine::model::{FrontNodePolicy, Invoice};
-use mux_raft::machine::offers::{NOTE_BYTES_MAX, OfferId, OfferPayment};
-use mux_raft::machine::recovery::RestoreMark;
+use mux_raft::machine::restore::RestoreMark;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_lightning::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec, Issuer, create_blinded};
 use muxd_lightning::keys::ClusterKeys;
@@ -38,7 +38,7 @@ impl BlindedIssuer {
 
     /// Returns whether the replica confirms a feature level with offers.
     pub(in crate::sim) async fn is_supported(replica: ReplicaClient) -> bool {
-        replica.status().await.is_ok_and(|status| status.feature_level >= u32::from(level::OFFERS))
+        replica.status().await.is_ok_and(|status| status.feature_level >= u32::from(level::SINCE.offers))
     }
 
     /// Issues a blinded invoice in place of a stateless one. Returns its hash, and a plan to pay it in one part.
@@ -82,7 +82,8 @@ impl BlindedIssuer {
 
     /// Returns a violation if an invoice's offer details are not those with which it was issued.
     pub(in crate::sim) fn check(&self, invoice: &Invoice) -> Option<String> {
-        let (kept, issued) = (invoice.offer_payment(), self.issued.lock().get(&invoice.hash).cloned());
+        let (kept, issued) =
+            (invoice.offer_payment.as_deref().cloned(), self.issued.lock().get(&invoice.hash).cloned());
         (invoice.state.is_decided() && kept != issued)
             .then(|| format!("invoice {} has the offer details {kept:?} instead of {issued:?}", invoice.hash))
     }

@@ -18,7 +18,7 @@ use mux_proto::mux::v1::{
     AddApplicationRequest, AddInvoiceRequest, ConfirmBackupRequest, InvoiceState, ReconcilePaymentsRequest,
     Settings,
 };
-use mux_raft::machine::recovery::{MAY_LACK_INTERNAL, RestoreGap};
+use mux_raft::machine::restore::{MAY_LACK_INTERNAL, RestoreGap};
 use mux_raft::network::PeerChannel;
 use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 use muxd_replica::macaroon::{Bakery, Macaroon};

@@ -18,15 +18,15 @@ pub(super) fn check(state: &State, event: &Event) -> Vec<String> {
 /// Returns the parts of the decided HTLC set that are still in the state.
 fn parts<'a>(state: &'a State, event: &Event) -> Option<Vec<&'a Htlc>> {
     let EventKind::Settling { .. } = &event.kind else { return None };
-    let set = state.invoice(&event.hash)?.set.as_ref()?;
-    Some(set.parts.iter().filter_map(|key| state.htlc(key)).collect())
+    let set = state.receiving.invoice(&event.hash)?.set.as_ref()?;
+    Some(set.parts.iter().filter_map(|key| state.receiving.htlc(key)).collect())
 }
 
 /// Checks that the decided amount is at least the invoice amount and the payer's announced total, and at most twice the
 /// invoice amount (BOLT 4, requirements for the final node).
 fn amount(state: &State, event: &Event) -> Option<String> {
     let EventKind::Settling { amount_msat, .. } = &event.kind else { return None };
-    let invoice = state.invoice(&event.hash)?;
+    let invoice = state.receiving.invoice(&event.hash)?;
     let (invoiced, announced) =
         (invoice.terms.amount_msat, invoice.set.as_ref().map(|set| set.total_msat).unwrap_or_default());
     (!fits(*amount_msat, invoiced, announced)).then(|| {
@@ -58,7 +58,7 @@ fn deadline(state: &State, event: &Event) -> Option<String> {
         return None;
     }
     parts(state, event)?.into_iter().find_map(|part| {
-        let height = state.front_node(&part.key.node)?.tip?.height;
+        let height = state.cluster.front_node(&part.key.node)?.tip?.height;
         let fails_at = part.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA);
         let late = height >= fails_at;
         late.then(|| {
@@ -73,10 +73,10 @@ fn deadline(state: &State, event: &Event) -> Option<String> {
 /// Finds an undecided HTLC set with a part that has reached LND's auto-fail height. Nodes whose reported height is
 /// flagged are skipped. The cluster must fail such a set earlier (docs/promises.md).
 pub(super) fn overdue(state: &State) -> Option<String> {
-    state.undecided_sets().find_map(|invoice| {
-        let parts = state.sets_of(&invoice.hash).flat_map(|set| &set.parts).filter_map(|key| state.htlc(key));
+    state.receiving.undecided_sets().find_map(|invoice| {
+        let parts = state.receiving.sets_of(&invoice.hash).flat_map(|set| &set.parts).filter_map(|key| state.receiving.htlc(key));
         parts.filter(|part| part.verdict.is_none()).find_map(|part| {
-            let front = state.front_node(&part.key.node).filter(|front| !front.height_flagged)?;
+            let front = state.cluster.front_node(&part.key.node).filter(|front| !front.height_flagged)?;
             let height = front.tip?.height;
             let fails_at = part.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA);
             let late = height >= fails_at;

@@ -36,7 +36,7 @@ use crate::sim::trace::{self, Trace};
 use crate::sim::{panics, payments, random};
 use faults::FaultPlan;
 use futures::FutureExt as _;
-use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::machine::restore::RestoreGap;
 use mux_raft::types::ReplicaId;
 use old_cluster::OldCluster;
 use operator::Backup;

@@ -446,7 +446,7 @@ impl World {
 
 /// A cluster takes its time from a majority of the clocks until it has a front node, so clocks jump only afterwards.
 pub(super) fn has_log_time(env: &Environment) -> bool {
-    env.ahead().is_some_and(|seen| seen.read(|state| state.all_front_nodes().next().is_some()))
+    env.ahead().is_some_and(|seen| seen.read(|state| state.cluster.all_front_nodes().next().is_some()))
 }
 
 pub(super) fn break_between(env: &Environment, one: HostId, other: HostId) -> bool {

@@ -11,7 +11,7 @@ use crate::sim::{coverage::Condition, lnd::LndHost, payments::ReplicaViews, send
 use mux_proto::lndsim::v1::HtlcEntry;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
-use mux_raft::machine::level::CLIENTS;
+use mux_raft::machine::level::SINCE;
 use mux_raft::machine::model::InvoiceState;
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +100,8 @@ impl World {
         state_replay::compare_states(&self.env);
         check_offer_details(&self.env);
         state_replay::replay_everything(&self.env, &self.checker);
-        let newest = self.env.replicas().map(|seen| seen.read(State::event_sequence)).max();
+        let newest =
+            self.env.replicas().map(|seen| seen.read(|state| state.receiving.event_sequence())).max();
         let mut view = view(&self.env, &self.checker, &self.settlements, books);
         let mut payments = self.env.payments.ledger().snapshot();
         self.settlements.add_coverage(&payments, &view.lnds, &self.env.coverage);
@@ -215,11 +216,11 @@ fn check_idle(env: &Environment, checker: &InvariantChecker) -> Result<(), Strin
         seen.read(|state| {
             let in_flight =
                 |state: InvoiceState| matches!(state, InvoiceState::Accepted | InvoiceState::Settling);
-            let busy = state.invoices_after(0).find(|invoice| in_flight(invoice.state));
+            let busy = state.receiving.invoices_after(0).find(|invoice| in_flight(invoice.state));
             // LND may have resolved all parts of an incomplete HTLC set without the cluster knowing yet.
-            let busy = busy.or_else(|| state.undecided_sets().next());
+            let busy = busy.or_else(|| state.receiving.undecided_sets().next());
             (
-                state.event_sequence(),
+                state.receiving.event_sequence(),
                 busy.map(|invoice| format!("invoice {} is {:?}", invoice.hash, invoice.state)),
             )
         })
@@ -239,7 +240,7 @@ fn check_idle(env: &Environment, checker: &InvariantChecker) -> Result<(), Strin
 
 /// Returns whether all replicas are at a feature level that supports webhooks.
 fn may_have_webhooks(env: &Environment) -> bool {
-    env.replicas().all(|seen| seen.read(State::feature_level) >= CLIENTS)
+    env.replicas().all(|seen| seen.read(State::feature_level) >= SINCE.clients)
 }
 
 /// Returns whether there are unresolved HTLCs and only new blocks can resolve them.
@@ -253,7 +254,9 @@ fn only_forgotten_are_left(env: &Environment) -> bool {
 /// Returns whether no payment is in flight but a hold invoice is still ACCEPTED. A hold invoice that lost all its
 /// parts stays ACCEPTED until its block deadline.
 fn only_lost_holds_are_left(env: &Environment) -> bool {
-    let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
+    let has_hold = |state: &State| {
+        state.receiving.accepted_sets().any(|invoice| state.sets().is_committed(&invoice.hash))
+    };
     env.payments.in_flight() == 0 && env.ahead().is_some_and(|seen| seen.read(has_hold))
 }
 

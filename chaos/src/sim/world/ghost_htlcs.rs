@@ -69,7 +69,7 @@ fn is_ghost(env: &Environment, checker: &InvariantChecker, sent: &SentHtlc) -> b
         return false;
     };
     let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
-    seen.read(|state| match state.htlc(&key) {
+    seen.read(|state| match state.receiving.htlc(&key) {
         Some(known) => known.final_state.is_final(),
         None => state.applied().index >= checker.entries(),
     })

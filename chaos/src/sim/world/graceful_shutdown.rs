@@ -128,7 +128,7 @@ impl GracefulShutdown {
 fn links_of(env: &Environment, id: ReplicaId) -> BTreeSet<NodePubkey> {
     let Some(ahead) = env.ahead() else { return BTreeSet::new() };
     ahead.read(|state| {
-        let own = state.front_nodes().filter(|front| front.assigned == Some(id));
+        let own = state.cluster.front_nodes().filter(|front| front.assigned == Some(id));
         own.map(|front| front.node).collect()
     })
 }

@@ -5,11 +5,10 @@ use super::{environment::Environment, faults::ActiveFaults, lnd_faults::LndFault
 use crate::ledger::LndView;
 use crate::sim::payments::{JUNK_MAX_MSAT, JammingAttack};
 use mux_proto::lndsim::v1::set_downstream_request::Behaviour;
-use mux_raft::machine::{State, level};
 
 /// Starts a flood, unless the cluster is at a feature level that has no defense against it.
 pub(super) fn flood(env: &Environment, at: usize) -> bool {
-    let resists = env.ahead().is_some_and(|seen| seen.read(State::feature_level) >= level::JAMMING);
+    let resists = env.ahead().is_some_and(|seen| seen.read(|state| state.rules.competing_sets));
     resists && env.payers.attack(JammingAttack::Flood(at))
 }
 

@@ -15,7 +15,7 @@ use copy::ClusterCopy;
 use mux_proto::lndsim::v1::HtlcEntry;
 use mux_proto::mux::v1::ExportLedgerResponse;
 use mux_raft::machine::level;
-use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::machine::restore::RestoreGap;
 use mux_raft::types::BlockHeight;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,7 +114,7 @@ fn add_outgoing(env: &Environment, moved: &mut Movements) {
     let requested: BTreeMap<_, _> =
         withdrawals.iter().map(|(hash, one)| (&hash.0[..], one.amount_msat)).collect();
     // Below this level, a partly settled payment counts with its whole amount.
-    let may_count_whole = env.swarm.first_level() < level::SENT_AMOUNTS;
+    let may_count_whole = env.swarm.first_level() < level::SINCE.sent_amounts;
     for lnd in &env.lnds {
         for payout in
             lnd.running().into_iter().flat_map(|node| node.payouts().payouts).filter(|one| !one.is_foreign)

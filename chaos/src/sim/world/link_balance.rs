@@ -41,7 +41,8 @@ impl LinkImbalance {
 
     pub(super) fn check(&mut self, health: &ClusterHealth<'_>) {
         let leader = health.env.leader_and_term().filter(|_| health.all_seem_up());
-        let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();
+        let owners =
+            |state: &State| state.cluster.front_nodes().map(|front| (front.node, front.assigned)).collect();
         let owners = health.env.ahead().map(|ahead| ahead.read(owners)).unwrap_or_default();
         let replicas: Vec<ReplicaId> = health.env.hosts.iter().map(ReplicaHost::id).collect();
         if let Some(since) = self.update(health.env.now, leader, &replicas, owners) {

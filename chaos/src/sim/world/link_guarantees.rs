@@ -10,7 +10,7 @@ use super::{backends::BackendFaults, environment::Environment, settlements::Sett
 use crate::sim::{coverage::Condition, lnd::FORWARD_CHANNEL, net::SentFail};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
-use mux_raft::machine::level::COMMITMENTS;
+use mux_raft::machine::level::SINCE;
 use mux_raft::machine::model::{Event, EventKind, FailReason, FrontNode, SESSION_FRESH_MS, Verdict};
 use mux_raft::replica::Replica;
 use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, SessionId};
@@ -64,7 +64,7 @@ impl LinksSnapshot {
         }
         (self.applied, self.term) = (applied.index, applied.term);
         self.links.clear();
-        self.links.extend(state.all_front_nodes().map(ObservedLink::of));
+        self.links.extend(state.cluster.all_front_nodes().map(ObservedLink::of));
     }
 
     /// Returns why a node's link did not permit a decision at this log time. Only problems that existed both before and
@@ -119,7 +119,7 @@ pub(super) fn check_preconditions(
         new_events.iter().any(settles)
     };
     for event in new_events.iter().filter(|event| concerns(event)) {
-        let set = state.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref());
+        let set = state.receiving.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref());
         let parts = || set.iter().flat_map(|set| &set.parts);
         if matches!(event.kind, EventKind::Accepted { .. }) {
             let waits = !decided(&event.hash) && parts().any(|key: &CircuitKey| links.is_down(key.node));
@@ -128,8 +128,8 @@ pub(super) fn check_preconditions(
         }
         // Skip hold invoices, which may be settled even while their links are down. Only they store a plaintext
         // preimage, which matches the payment hash; a preimage supplied at invoice creation is stored encrypted.
-        let preimage = state.invoice(&event.hash).and_then(|invoice| invoice.preimage.as_ref());
-        if state.feature_level() >= COMMITMENTS
+        let preimage = state.receiving.invoice(&event.hash).and_then(|invoice| invoice.preimage.as_ref());
+        if state.feature_level() >= SINCE.commitments
             && preimage.is_some_and(|one| one.payment_hash() == event.hash)
         {
             continue;
@@ -154,7 +154,7 @@ pub(super) fn check_sent_settles(env: &Environment, settlements: &mut Settlement
     for sent in env.network.take_settles() {
         let by = env.replica_at(sent.by);
         let (id, applied) = match by.and_then(|host| Some((host.id(), host.replica()?))) {
-            Some((id, seen)) => (id.to_string(), seen.read(State::event_sequence)),
+            Some((id, seen)) => (id.to_string(), seen.read(|state| state.receiving.event_sequence())),
             // The state of a replica that just crashed is unknown, so only require that some replica applied the
             // decision.
             None => ("(crashed)".into(), u64::MAX),
@@ -198,7 +198,7 @@ fn failed_without_verdict(env: &Environment, sent: &SentFail, replica: &Replica)
     let lnd = env.lnd_at(sent.at)?;
     let (chan_id, htlc_id) = sent.htlc;
     let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
-    let verdict = replica.state().read(|state| state.htlc(&key).map(|htlc| htlc.verdict));
+    let verdict = replica.state().read(|state| state.receiving.htlc(&key).map(|htlc| htlc.verdict));
     // LND replays some resolved HTLCs, and a response to those has no effect.
     let entry = || lnd.running()?.htlc(chan_id, htlc_id).filter(|entry| !is_over(entry));
     if let (Some(Some(Verdict::Fail(FailReason::Temporary { cause }))), Some(waited)) = (verdict, sent.waited)

@@ -27,9 +27,10 @@ impl LinkOwners {
         let Some(ahead) = env.ahead() else { return };
         let owners = &self.0;
         let moved: Vec<(NodePubkey, ReplicaId, bool)> = ahead.read(|state| {
-            let assigned = state.front_nodes().filter_map(|front| Some((front.node, front.assigned?)));
+            let assigned =
+                state.cluster.front_nodes().filter_map(|front| Some((front.node, front.assigned?)));
             let new = assigned.filter(|(node, owner)| owners.get(node) != Some(owner));
-            new.map(|(node, owner)| (node, owner, state.htlcs_of(&node).next().is_some())).collect()
+            new.map(|(node, owner)| (node, owner, state.receiving.htlcs_of(&node).next().is_some())).collect()
         });
         for (node, owner, in_flight) in moved {
             let before = self.0.insert(node, owner);

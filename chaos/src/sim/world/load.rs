@@ -217,8 +217,8 @@ impl ProposalRecord {
 
 /// Looks an invoice up in the state and then in the archive.
 fn find(state: &State, archive: &dyn Archive, hash: &PaymentHash) -> Option<Invoice> {
-    let archived = || Some(archive.invoice(state.archive_tip(), hash).ok()??.invoice);
-    state.invoice(hash).cloned().or_else(archived)
+    let archived = || Some(archive.invoice(state.books.archive_tip(), hash).ok()??.invoice);
+    state.receiving.invoice(hash).cloned().or_else(archived)
 }
 
 /// A client that generates background load inside a replica's process.

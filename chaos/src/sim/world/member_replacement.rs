@@ -140,7 +140,10 @@ impl ReplacementQueue {
             return false;
         }
         let (old, new) = (supervisor.env.hosts[at].id(), self.next_id(supervisor.env));
-        let enrolled = supervisor.env.replicas().any(|seen| seen.read(|state| state.store_of(old).is_some()));
+        let enrolled = supervisor
+            .env
+            .replicas()
+            .any(|seen| seen.read(|state| state.cluster.members.store_of(old).is_some()));
         lose_disk(supervisor, at);
         let (step, next_try) = (if named { ComeBack } else { BeRefused }, supervisor.env.now);
         let begun = MemberReplacement::begin(at, (old, new), step, next_try);

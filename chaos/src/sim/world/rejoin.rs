@@ -8,7 +8,7 @@ use super::{environment::Environment, supervisor::Supervisor};
 use crate::sim::{coverage::Condition, host::CrashKind};
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
-use mux_raft::machine::level::SEATS;
+use mux_raft::machine::level::SINCE;
 use rand::RngExt as _;
 
 /// Part of the stop reason of a replica that exits to restart under a new ID.
@@ -24,7 +24,9 @@ const AGAIN_MS: std::ops::RangeInclusive<u64> = 0..=2_000;
 pub(super) fn may_rejoin(env: &Environment, at: usize) -> bool {
     let id = env.hosts[at].id();
     let leader = env.leader().and_then(|leader| env.hosts[leader].replica());
-    let may = |state: &State| state.store_of(id).is_some() && state.feature_level() >= SEATS;
+    let may = |state: &State| {
+        state.cluster.members.store_of(id).is_some() && state.feature_level() >= SINCE.member_slots
+    };
     leader.is_some_and(|seen| seen.read(may))
 }
 

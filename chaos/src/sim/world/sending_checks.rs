@@ -68,7 +68,8 @@ impl World {
                 }
             }
             let ahead = self.env.ahead();
-            let open = ahead.and_then(|seen| seen.read(|state| state.payments_in_flight().next().cloned()));
+            let open =
+                ahead.and_then(|seen| seen.read(|state| state.sending.payments_in_flight().next().cloned()));
             match open.map_or(state, |payment| Err(format!("{payment:?} is in flight"))) {
                 Ok(()) => break,
                 Err(why) if self.env.now > deadline => {

@@ -13,7 +13,7 @@ pub(super) struct SetTimeoutChecker(BTreeMap<PaymentHash, LogTimeMs>);
 impl SetTimeoutChecker {
     /// Returns a violation for each HTLC set that these events fail too early.
     pub(super) fn check(&mut self, state: &State, new_events: &[Event]) -> Vec<String> {
-        new_events.iter().filter_map(|event| self.observe(event, state.settings())).collect()
+        new_events.iter().filter_map(|event| self.observe(event, state.cluster.settings())).collect()
     }
 
     fn observe(&mut self, event: &Event, settings: &Settings) -> Option<String> {

@@ -183,10 +183,10 @@ impl SettlementChecker {
             let known_up_to = links.applied();
             let (applied, new_events, SettlementCheckFindings { wrong: unheld, met }, decided) =
                 seen.read(|state| {
-                    let new_events: Vec<Event> = if state.event_sequence() <= known {
+                    let new_events: Vec<Event> = if state.receiving.event_sequence() <= known {
                         Vec::new()
                     } else {
-                        state.events_after(known).cloned().collect()
+                        state.receiving.events_after(known).cloned().collect()
                     };
                     let gates = check_preconditions(links, state, &new_events);
                     let mut decided: Vec<String> =

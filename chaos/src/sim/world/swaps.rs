@@ -19,7 +19,7 @@ use super::{CHECK_INTERVAL, World, blocks, replica_host::ReplicaHost};
 use crate::lndsim::core::Command;
 use crate::sim::{coverage::Condition, host::CrashKind, lnd::LndHost, random};
 use mux_proto::lndsim::v1::{Power, RestartRequest, SetChainViewRequest};
-use mux_raft::machine::{State, level};
+use mux_raft::machine::State;
 use mux_raft::types::{BlockHeight, Preimage};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -189,9 +189,9 @@ fn let_cluster_react(driver: &mut impl Driver) -> Result<(), String> {
 fn wait_until_ready(driver: &mut impl Driver) -> Result<(), String> {
     wait_for(driver, "all links to be live at the chain tip", |env| {
         let is_ready = |state: &State, lnd: &LndHost| {
-            let tip = state.front_node(&lnd.node()).and_then(|front| front.tip);
-            state.feature_level() >= level::COMMITMENTS
-                && state.is_link_live(&lnd.node())
+            let tip = state.cluster.front_node(&lnd.node()).and_then(|front| front.tip);
+            state.rules.commitments
+                && state.nodes().is_link_live(&lnd.node())
                 && tip.is_some_and(|tip| tip.height == env.chain.height())
                 && lnd.running().is_some_and(|node| node.state().power() == Power::ServerActive)
         };

@@ -109,7 +109,7 @@ async fn a_restore_with_a_clock_a_year_ahead_warns_and_keeps_dates_and_indexes_c
     let output = world.restore_and_wait(&backup, &[]).await;
     assert!(output.contains("WARNING: this host's clock shows"), "{output}");
     let paid = world.settle_with_right_dates(0, true).await;
-    assert!(is_now(paid.settle_index / mux_raft::machine::recovery::NUMBERS_PER_MS), "{paid:?}");
+    assert!(is_now(paid.settle_index / mux_raft::machine::restore::NUMBERS_PER_MS), "{paid:?}");
 
     world.cluster.lose_replicas().await.unwrap();
     world.cluster.replicas[0].start_as.wall_offset_ms = 0;

@@ -367,7 +367,14 @@ async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_sign
     let key = world.backup_key();
     let signed = wait_until("a backup has bob's signed terms", || async {
         let backup = world.cluster.save_backup(&format!("signed-{}", rand::random::<u64>())).await.ok()?;
-        inspect(&backup, Some(&key)).unwrap().state.definition().joins.contains_key(&node).then_some(backup)
+        inspect(&backup, Some(&key))
+            .unwrap()
+            .state
+            .cluster
+            .definition()
+            .joins
+            .contains_key(&node)
+            .then_some(backup)
     })
     .await;
     kill_all(&mut world).await;
@@ -386,7 +393,9 @@ async fn slow_a_restore_sends_a_guarded_macaroon_only_to_an_address_that_is_sign
     world.cluster.start_restored().unwrap();
     let before =
         wait_until("the new cluster runs", || async { world.cluster.save_backup("restored.bak").await.ok() });
-    assert!(inspect(&before.await, Some(&key)).unwrap().state.definition().checked_paths.contains(&node));
+    assert!(
+        inspect(&before.await, Some(&key)).unwrap().state.cluster.definition().checked_paths.contains(&node)
+    );
     add_bob(&world).await;
     world.cluster.wait_ready(SOON).await.unwrap();
 }

@@ -76,7 +76,7 @@ fn write_config(files: &Path, dir: &Path) -> PathBuf {
     let config = dir.join("replica-1/muxd.toml");
     let mut text = fs::read_to_string(&config).unwrap();
     let state = mux_raft::backup::inspect(&files.join("mux.backup"), None).unwrap().state;
-    for (port, front) in state.front_nodes().enumerate() {
+    for (port, front) in state.cluster.front_nodes().enumerate() {
         text += &format!(
             r#"
 [[front_nodes]]

@@ -256,7 +256,7 @@ async fn restoring_a_backup_taken_under_load_loses_no_funds_and_no_earlier_invoi
     let mut unknown = Vec::new();
     for payment in &all {
         let hash = payment.order.hash;
-        let undecided = match summary.state.invoice(&hash) {
+        let undecided = match summary.state.receiving.invoice(&hash) {
             Some(invoice) => invoice.state == model::InvoiceState::Open,
             // The invoice is archived, or newer than the backup. An archived invoice without a payment attempt is still
             // open.
@@ -298,7 +298,7 @@ async fn save_under_way(world: &TestCluster) -> (PathBuf, Vec<PaymentRecord>, Ba
 }
 
 fn unresolved(state: &State) -> usize {
-    state.front_nodes().map(|front| state.unresolved_htlcs(&front.node).count()).sum()
+    state.cluster.front_nodes().map(|front| state.receiving.unresolved_htlcs(&front.node).count()).sum()
 }
 
 pub(crate) async fn kill_all(world: &mut TestCluster) {

@@ -9,8 +9,8 @@ use super::view::bytes;
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::consensus::Committed;
+use mux_raft::machine::books::disk_space::NewWork;
 use mux_raft::machine::command::NewInvoice;
-use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::model::{Invoice, InvoiceState, InvoiceTerms};
 use mux_raft::machine::{Command, Rejection, Reply, RequestId, State};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
@@ -194,7 +194,7 @@ impl Context {
             let admitted = self.revocations.admit_write(caller, limit).await;
             admitted.map_err(|why| ApiError::Unavailable(format!("{why:#}")))?;
         }
-        let margin_blocks = self.read_cluster(|state| state.settings().margin_blocks);
+        let margin_blocks = self.read_cluster(|state| state.cluster.settings().margin_blocks);
         if matches!(params.origin, PreimageSource::Hold(_)) {
             warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
             warnings.extend(self.hold_invoice_warnings());
@@ -209,7 +209,7 @@ impl Context {
             self.config.network,
             (&spec, &entry_hops),
             invoice::Issuer {
-                mark: self.read_cluster(State::restore_mark),
+                mark: self.read_cluster(|state| state.restore.restore_mark()),
                 owner: self.scope().application(),
                 log_offset_s,
             },
@@ -236,7 +236,7 @@ impl Context {
     async fn is_retry(&self, params: &InvoiceParams) -> Result<bool, ApiError> {
         let Some(request) = request_id(&params.idempotency_key) else { return Ok(false) };
         self.consensus.read_barrier().await?;
-        Ok(self.read_cluster(|state| state.has_answered(&self.scoped_request(request))))
+        Ok(self.read_cluster(|state| state.applications.has_answered(&self.scoped_request(request))))
     }
 
     /// Waits for a read barrier, so that this replica's state is up to date.

@@ -46,7 +46,8 @@ impl AddressService for AddressApi {
             success_url: request.success_url,
         };
         // An existing address keeps a description that an earlier version allowed.
-        let current = context.read_cluster(|state| state.addresses().get(&address.name).cloned());
+        let current =
+            context.read_cluster(|state| state.applications.addresses().get(&address.name).cloned());
         if current.is_none_or(|old| (old.owner, &old.description) != (address.owner, &address.description)) {
             description::check(&address.description).map_err(ApiError::from)?;
         }
@@ -65,7 +66,7 @@ impl AddressService for AddressApi {
     ) -> RpcResult<proto::ListAddressesResponse> {
         let context = &*self.0;
         let payees = current_payees(context).await?;
-        let added = context.read_cluster(|state| state.addresses().clone());
+        let added = context.read_cluster(|state| state.applications.addresses().clone());
         let configured = payees.settings().filter(|address| !added.contains_key(&address.name));
         let mut response = proto::ListAddressesResponse::default();
         for address in configured.chain(added.values()).filter(|one| context.scope().includes(one.owner)) {
@@ -90,7 +91,7 @@ impl AddressService for AddressApi {
         let payees = current_payees(context).await?;
         let name = changeable_name(context, &payees, &request.get_ref().name)?;
         // An arbitrary name could exceed the size of a log entry.
-        if !context.read_cluster(|state| state.address_names().contains(&name)) {
+        if !context.read_cluster(|state| state.applications.address_names().contains(&name)) {
             return Err(ApiError::from(Rejection::UnknownAddress(name)).into());
         }
         let command = ApplicationCommand::RemoveAddress { name: name.clone() };
@@ -126,7 +127,7 @@ fn changeable_name(context: &Context, payees: &Payees, typed: &str) -> Result<St
         None => ApiError::Precondition(NO_DOMAIN.into()),
     })?;
     let is_configured = payees.settings().any(|address| address.name == name);
-    if is_configured && !context.read_cluster(|state| state.addresses().contains_key(&name)) {
+    if is_configured && !context.read_cluster(|state| state.applications.addresses().contains_key(&name)) {
         return Err(ApiError::Precondition(format!(
             "the address {name} is defined in the replica's configuration: change or remove its [[lnurl.names]] block"
         )));

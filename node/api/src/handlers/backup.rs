@@ -9,7 +9,7 @@ use mux_proto::mux::v1 as proto;
 use mux_raft::backup::{BackupFrames, BackupLabel};
 use mux_raft::blocking::BlockingWork;
 use mux_raft::machine::model::Htlc;
-use mux_raft::machine::restoring::{BackupDifference, DifferenceKind, RestoreStatus};
+use mux_raft::machine::restore::status::{BackupDifference, DifferenceKind, RestoreStatus};
 use mux_raft::machine::{Command, State};
 use muxd_common::task;
 use std::sync::Arc;
@@ -127,7 +127,7 @@ pub(super) async fn accept_restoration(
     let deadline = deadline(request.metadata());
     context.submit(Command::AcceptRestoration, fresh_request(), deadline).await?;
     let given_up: Vec<String> = context.read_cluster(|state| {
-        let restored = state.restored();
+        let restored = state.restore.restored();
         restored.iter().flat_map(|restored| &restored.given_up).map(ToString::to_string).collect()
     });
     tracing::warn!(given_up = %muxd_common::logs::list(&given_up), "an operator accepted the restore, which ends the reconciliation with LND");
@@ -136,20 +136,21 @@ pub(super) async fn accept_restoration(
 
 /// Returns the restore section of the cluster status, if the cluster was restored from a backup.
 pub(super) fn restoration(state: &State) -> Option<proto::RestorationStatus> {
-    let RestoreStatus { at, time_ms, asked, in_doubt, differences, given_up, .. } = state.restored()?;
+    let RestoreStatus { at, time_ms, asked, in_doubt, differences, given_up, .. } =
+        state.restore.restored()?;
     Some(proto::RestorationStatus {
         backup_index: at.index,
-        backup_log_time_ms: state.calendar().date(*time_ms),
+        backup_log_time_ms: state.cluster.calendar().date(*time_ms),
         asked: *asked,
         in_doubt: in_doubt.iter().map(ToString::to_string).collect(),
         differences: differences
             .iter()
             .map(difference)
-            .chain(state.refused_on_chain_since_restoration().map(on_chain))
+            .chain(state.sets().refused_on_chain_since_restoration().map(on_chain))
             .collect(),
         given_up: given_up.iter().map(ToString::to_string).collect(),
         gaps: gap_views(state),
-        gaps_accepted: !state.restore_gaps().is_empty() && state.unaccepted_gaps().is_empty(),
+        gaps_accepted: !state.restore.restore_gaps().is_empty() && state.restore.unaccepted_gaps().is_empty(),
     })
 }
 

@@ -19,7 +19,7 @@ use check::Check;
 use mux_proto::mux::v1::books_service_server::BooksService;
 use mux_proto::mux::v1::{BooksReport, CheckBooksRequest, CheckBooksResponse};
 use mux_raft::machine::State;
-use mux_raft::machine::clock::Calendar;
+use mux_raft::machine::cluster::clock::Calendar;
 use mux_raft::types::LogTimeMs;
 use muxd_common::task;
 use std::ops::Range;

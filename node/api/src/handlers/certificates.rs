@@ -80,8 +80,9 @@ pub(super) async fn report(
     let status = context.consensus.status().borrow().clone();
     let report = CertificateReport {
         replica_id: status.id,
-        members: context
-            .read_cluster(|state| status.members.keys().map(|id| (*id, state.seat_of(*id))).collect()),
+        members: context.read_cluster(|state| {
+            status.members.keys().map(|id| (*id, state.cluster.members.seat_of(*id))).collect()
+        }),
         nonce: request.nonce,
         endpoints,
         accepts_api_key: true,

@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use mux_proto::mux::v1::clock_service_server::ClockService;
 use mux_proto::mux::v1::{ConfirmTimeRequest, ConfirmTimeResponse};
 use mux_raft::clock::OutsideTime;
-use mux_raft::machine::clock::{Calendar, ClockCommand, SMALL_ERROR_MS};
+use mux_raft::machine::cluster::clock::{Calendar, ClockCommand, SMALL_ERROR_MS};
 use mux_raft::machine::{Command, State};
 use muxd_common::time::format_ms;
 use muxd_replica::audit;
@@ -25,7 +25,7 @@ impl ClockService for ClockApi {
         let (context, deadline) = (&self.0, deadline(request.metadata()));
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         let (former_ms, has_front_nodes) =
-            context.read_cluster(|state| (state.date_ms(), state.front_nodes().next().is_some()));
+            context.read_cluster(|state| (state.date_ms(), state.cluster.front_nodes().next().is_some()));
         let date_ms = context.wiring.clock.wall_ms();
         let clocks = context.clocks.get().filter(|_| has_front_nodes);
         let outside = clocks.map_or_else(|| OutsideTime::exactly(date_ms), |clocks| clocks.outside());
@@ -76,13 +76,13 @@ fn check(
 impl Context {
     /// Returns the conversion from log time to dates. Reads the state, so do not call it inside [`Self::read`].
     pub(super) fn calendar(&self) -> Calendar {
-        self.read_cluster(|state| state.calendar().clone())
+        self.read_cluster(|state| state.cluster.calendar().clone())
     }
 
     /// Returns the date for a new invoice, and how far log time is ahead of it, both in seconds.
     pub(super) fn invoice_time(&self) -> Result<(u64, u64), ApiError> {
         let (cluster_ms, offset_ms) =
-            self.read_cluster(|state| (state.date_ms(), state.calendar().offset_ms()));
+            self.read_cluster(|state| (state.date_ms(), state.cluster.calendar().offset_ms()));
         let date_ms = match self.clocks.get() {
             Some(clocks) => clocks.date_ms().map_err(|error| ApiError::Unavailable(format!("{error:#}")))?,
             None if cluster_ms > 0 && self.consensus.status().borrow().quorum => cluster_ms,

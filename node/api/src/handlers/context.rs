@@ -277,7 +277,7 @@ impl Context {
     /// Returns the caller's application, even if it was removed during the call.
     pub(super) fn own_application(&self) -> Option<Application> {
         let id = self.scope.application()?;
-        self.read_cluster(|state| state.all_applications().get(&id).cloned())
+        self.read_cluster(|state| state.applications.all_applications().get(&id).cloned())
     }
 
     /// Resolves an application's name or id. An application can name only itself.
@@ -285,14 +285,14 @@ impl Context {
     /// Data outlives its application, so this also resolves a removed application, and an id that only owns records.
     pub(super) fn application_named(&self, name: &str) -> Result<ApplicationId, ApiError> {
         let found = self.read_cluster(|state| {
-            let all = state.all_applications();
+            let all = state.applications.all_applications();
             let is_known = |id: &ApplicationId| {
                 all.contains_key(id)
                     || !state.scoped(Scope::Application(*id)).invoice_counts().is_empty()
                     || state.ledger().is_some_and(|ledger| ledger.has_rows_of(*id))
             };
             let removed = all.values().filter(|application| application.name == name);
-            (state.application_named(name).map(|application| application.id))
+            (state.applications.application_named(name).map(|application| application.id))
                 .or_else(|| name.parse::<ApplicationId>().ok().filter(is_known))
                 .or_else(|| Some(removed.max_by_key(|application| application.created_at_ms)?.id))
         });
@@ -311,8 +311,9 @@ impl Context {
     pub(super) fn application_name(&self, owner: Option<ApplicationId>) -> String {
         let Some(id) = owner else { return String::new() };
         let name = self.read_cluster(|state| {
-            let application = state.all_applications().get(&id)?;
-            let is_taken = application.is_removed && state.application_named(&application.name).is_some();
+            let application = state.applications.all_applications().get(&id)?;
+            let is_taken =
+                application.is_removed && state.applications.application_named(&application.name).is_some();
             (!is_taken).then(|| application.name.clone())
         });
         name.unwrap_or_else(|| id.to_string())

@@ -12,9 +12,8 @@ use mux_proto::mux::v1::credential_key_service_server::CredentialKeyService;
 use mux_proto::mux::v1::{
     CredentialKeyStatus, GetCredentialKeyRequest, ReplicaCredentialKey, SetCredentialKeyRequest,
 };
-use mux_raft::machine::State;
-use mux_raft::machine::credential_key::KeyPhase;
-use mux_raft::machine::definition::DefinitionCommand;
+use mux_raft::machine::cluster::credential_key::KeyPhase;
+use mux_raft::machine::cluster::definition::DefinitionCommand;
 use mux_raft::types::ReplicaId;
 use muxd_replica::audit;
 use muxd_replica::credentials::{KEY_REMEDY, KeyFile, ValidKeys};
@@ -74,7 +73,7 @@ impl CredentialKeyService for CredentialKeyApi {
             let is_forced = force && replicas.iter().any(|one| !one.error.is_empty());
             sleep(if is_forced { ROTATION_LEASE } else { REVOCATION_LEASE }).await;
         }
-        Ok(status(context.read_cluster(State::credential_key), replicas))
+        Ok(status(context.read_cluster(|state| state.cluster.credential_key()), replicas))
     }
 }
 
@@ -86,7 +85,7 @@ fn status(phase: KeyPhase, replicas: Vec<ReplicaCredentialKey>) -> Response<Cred
 /// Waits for a read barrier.
 async fn logged_phase(context: &Context) -> Result<KeyPhase, ApiError> {
     context.consensus.read_barrier().await?;
-    Ok(context.read_cluster(State::credential_key))
+    Ok(context.read_cluster(|state| state.cluster.credential_key()))
 }
 
 /// Asks every member whether it has the key on its disk.
@@ -178,7 +177,9 @@ impl Context {
         let describe = |(root_key, idle): (Option<u64>, Duration)| {
             let idle = idle.as_secs();
             let Some(id) = root_key else { return format!("the admin token ({idle} s ago)") };
-            match self.read_cluster(|state| state.root_key_note(id).and_then(|note| note.application)) {
+            match self
+                .read_cluster(|state| state.applications.root_key_note(id).and_then(|note| note.application))
+            {
                 None => format!("root key {id} ({idle} s ago)"),
                 owner => {
                     format!("root key {id} of application {} ({idle} s ago)", self.application_name(owner))
@@ -190,7 +191,8 @@ impl Context {
 
     /// Returns the summary and the remedy for a rotation that an operator has yet to finish.
     pub(super) fn unfinished_rotation(&self) -> Option<(String, &'static str)> {
-        let (valid, logged) = (self.valid_keys().ok()?, self.read_cluster(State::credential_key));
+        let (valid, logged) =
+            (self.valid_keys().ok()?, self.read_cluster(|state| state.cluster.credential_key()));
         if valid.newest_number() > logged.number {
             let summary =
                 "A rotation of the credential key is incomplete, so the earlier credentials may be valid.";

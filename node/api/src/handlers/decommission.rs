@@ -35,7 +35,7 @@ impl DecommissionService for DecommissionApi {
         // Webhooks come last, because the work that ends in the meantime creates events.
         let (front_nodes, webhooks) = context.read_cluster(|state| {
             unfinished.extend(of_payments(state));
-            let aliases: Vec<String> = state.front_nodes().map(|front| front.alias.clone()).collect();
+            let aliases: Vec<String> = state.cluster.front_nodes().map(|front| front.alias.clone()).collect();
             (aliases, WebhookProgress::of_all(state))
         });
         for webhook in webhooks {
@@ -68,18 +68,22 @@ fn of_payments(state: &State) -> Vec<UnfinishedWork> {
     let counts = state.invoice_counts();
     let invoices = |wanted: InvoiceState| counts.get(&wanted).copied().unwrap_or(0);
     // A node that was removed by force keeps its unresolved HTLCs.
-    let htlcs = state.all_front_nodes().flat_map(|front| state.unresolved_htlcs(&front.node)).count();
+    let htlcs = state
+        .cluster
+        .all_front_nodes()
+        .flat_map(|front| state.receiving.unresolved_htlcs(&front.node))
+        .count();
     let rows = [
         (
             "enabled-front-nodes",
             "Enabled front nodes",
-            state.active_front_nodes().count() as u64,
+            state.cluster.active_front_nodes().count() as u64,
             "Run `muxcli front-node disable` for each.",
         ),
         (
             "active-offers",
             "Active offers",
-            state.offers().filter(|offer| offer.is_active(state.date_ms())).count() as u64,
+            state.applications.offers().filter(|offer| offer.is_active(state.date_ms())).count() as u64,
             "Run `muxcli offer disable` for each.",
         ),
         (
@@ -103,7 +107,7 @@ fn of_payments(state: &State) -> Vec<UnfinishedWork> {
         (
             "payments-in-flight",
             "Outgoing payments in flight",
-            state.payments_in_flight().len() as u64,
+            state.sending.payments_in_flight().len() as u64,
             "Wait until they end. `muxcli payment status` shows those in doubt, which you may have to resolve.",
         ),
     ];
@@ -125,11 +129,11 @@ struct WebhookProgress {
 
 impl WebhookProgress {
     fn of_all(state: &State) -> Vec<Self> {
-        let all = state.webhooks().map(|webhook| {
-            let payments = state.payment_deliveries(webhook.id);
+        let all = state.applications.webhooks().map(|webhook| {
+            let payments = state.applications.payment_deliveries(webhook.id);
             Self {
                 id: webhook.id,
-                scope: Scope::of(state.webhook_owner(webhook.id)),
+                scope: Scope::of(state.applications.webhook_owner(webhook.id)),
                 invoices: webhook.told.without_gap(),
                 payments: payments.map(|payments| payments.told.without_gap()),
                 dead_letters: webhook.dead.len() + payments.map_or(0, |payments| payments.dead.len()),

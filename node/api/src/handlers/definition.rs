@@ -7,7 +7,7 @@ use super::front_nodes::{self, JoinCaller};
 use super::sending::{reconcile, require_budget_admin};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::definition_service_server::DefinitionService;
-use mux_raft::machine::definition::{DefinitionCommand, NAME_BYTES_MAX, NETWORKS_MAX};
+use mux_raft::machine::cluster::definition::{DefinitionCommand, NAME_BYTES_MAX, NETWORKS_MAX};
 use muxd_replica::audit;
 use muxd_replica::config::Lnurl;
 use muxd_replica::definition::{self, PAYERS_ARE_LISTED, SET_UP_SENDING};
@@ -168,7 +168,7 @@ fn set_zone(context: &Context, change: &proto::ReplicaZone) -> Result<Definition
     if !context.consensus.status().borrow().members.contains_key(&id) {
         return Err(ApiError::NotFound(format!("replica {id} is not a member: see `muxcli member list`")));
     }
-    let seat = context.read_cluster(|state| state.seat_of(id));
+    let seat = context.read_cluster(|state| state.cluster.members.seat_of(id));
     if context.definition.local().zones.get(&seat).is_some_and(|configured| *configured != zone) {
         return Err(overridden(&format!("cluster.zones.{seat}")));
     }
@@ -201,7 +201,10 @@ fn view(context: &Context) -> proto::ClusterDefinition {
     context.read_cluster(|state| {
         let zones = definition::zones(&local.zones, state);
         let zone_of = |replica_id| {
-            Some(proto::ReplicaZone { replica_id, zone: zones.get(&state.seat_of(replica_id))?.clone() })
+            Some(proto::ReplicaZone {
+                replica_id,
+                zone: zones.get(&state.cluster.members.seat_of(replica_id))?.clone(),
+            })
         };
         let effective = context.definition.at(state);
         proto::ClusterDefinition {

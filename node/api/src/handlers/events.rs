@@ -36,7 +36,7 @@ pub(super) async fn subscribe_events(
     let only = if request.hash.is_empty() { None } else { Some(payment_hash(&request.hash)?) };
     let after = if request.from_now {
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
-        context.read_cluster(mux_raft::machine::State::event_sequence)
+        context.read_cluster(|state| state.receiving.event_sequence())
     } else {
         check_sequence_exists(context, request.after_sequence).await?;
         context.check_resumable("after_sequence", request.after_sequence)?;
@@ -62,7 +62,7 @@ pub(super) async fn subscribe_events(
 /// Rejects a sequence number that the cluster has not reached. Such a number comes from another cluster or from before
 /// a restore, and the subscriber would miss all events up to it. Without a quorum the check is skipped.
 async fn check_sequence_exists(context: &Context, after: u64) -> Result<(), ApiError> {
-    let last = || context.read_cluster(mux_raft::machine::State::event_sequence);
+    let last = || context.read_cluster(|state| state.receiving.event_sequence());
     if after <= last() || context.consensus.read_barrier().await.is_err() || after <= last() {
         return Ok(());
     }
@@ -89,11 +89,13 @@ async fn owners_of(
 ) -> Result<BTreeMap<PaymentHash, ApplicationId>, ApiError> {
     let (mut owners, mut archived) = (BTreeMap::new(), BTreeSet::new());
     context.read_cluster(|state| {
-        let has_applications = !state.all_applications().is_empty();
+        let has_applications = !state.applications.all_applications().is_empty();
         for event in events {
-            if let Some(owner) = context.scope().application().or_else(|| state.event_owner(event.sequence)) {
+            if let Some(owner) =
+                context.scope().application().or_else(|| state.applications.event_owner(event.sequence))
+            {
                 owners.insert(event.hash, owner);
-            } else if has_applications && event.sequence < state.first_event_in_memory() {
+            } else if has_applications && event.sequence < state.receiving.first_event_in_memory() {
                 archived.insert(event.hash);
             }
         }

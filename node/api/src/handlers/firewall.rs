@@ -6,7 +6,7 @@ use super::error::ApiError;
 use futures::future::join_all;
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::firewall_service_server::FirewallService;
-use mux_raft::machine::{Command, FirewallChange, State};
+use mux_raft::machine::{Command, FirewallChange};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::identifier::parse_identifier;
 use muxd_firewall::rules::{Rules, Scope};
@@ -75,7 +75,7 @@ impl FirewallService for FirewallApi {
         request: Request<proto::GetFirewallStatusRequest>,
     ) -> RpcResult<proto::GetFirewallStatusResponse> {
         let proto::GetFirewallStatusRequest { front_node, with_peers } = request.into_inner();
-        let revision = self.0.read_cluster(State::firewall_revision);
+        let revision = self.0.read_cluster(|state| state.cluster.firewall_revision());
         let status_of = async |view: FrontNodeView| {
             let status = proxy_status(&view, with_peers, revision, STATUS_TIMEOUT).await;
             proto::FirewallStatus { kind: self.0.kind_of(&view.node), front_node: view.alias, ..status }

@@ -48,8 +48,9 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(8);
 /// `mux.v1.ClusterService/ListFrontNodes`: reads this replica's local state and needs no quorum.
 pub(super) fn list_front_nodes(context: &Context) -> Response<proto::ListFrontNodesResponse> {
     let links = (context.links)();
-    let front_nodes = context
-        .read_cluster(|state| state.front_nodes().map(|front| info(context, state, &links, front)).collect());
+    let front_nodes = context.read_cluster(|state| {
+        state.cluster.front_nodes().map(|front| info(context, state, &links, front)).collect()
+    });
     Response::new(proto::ListFrontNodesResponse { front_nodes })
 }
 
@@ -70,8 +71,8 @@ pub(super) async fn add_front_node(
     let cltv_delta = cltv_delta(context, request.cltv_delta)?;
     await_state(context, &node).await?;
     let policy = policy(context, node, &request, cltv_delta);
-    let (known, own) =
-        context.read_cluster(|state| (state.front_node(&node).is_some(), configured(context, state, &node)));
+    let (known, own) = context
+        .read_cluster(|state| (state.cluster.front_node(&node).is_some(), configured(context, state, &node)));
     if known && own.is_some() {
         let why = "this front node is defined in this replica's configuration file, which takes precedence: change \
                    the file on every replica, then do a rolling restart";
@@ -81,7 +82,7 @@ pub(super) async fn add_front_node(
     let names_file = !is_joined(&access) && own.is_none_or(|own| own.macaroon != config.macaroon);
     if names_file {
         let is_approved =
-            is_budget_admin || context.read_cluster(|state| state.has_unchecked_path(&node, &access));
+            is_budget_admin || context.read_cluster(|state| state.cluster.has_unchecked_path(&node, &access));
         vet(context, &config.macaroon, is_approved).await?;
     }
     if let Some(own) = own {
@@ -116,7 +117,7 @@ pub(super) async fn set_front_node_mode(
         proto::FrontNodeMode::Disabled => true,
         proto::FrontNodeMode::Unspecified => return Err(ApiError::Invalid("mode is required".into()).into()),
     };
-    if !disabled && context.read_cluster(|state| state.definition().left_nodes.contains(&node)) {
+    if !disabled && context.read_cluster(|state| state.cluster.definition().left_nodes.contains(&node)) {
         let why =
             "no replica defines this front node: add it to the configuration again, which also enables it";
         return Err(ApiError::Precondition(why.into()).into());
@@ -134,7 +135,7 @@ pub(super) async fn remove_front_node(
     let request = request.into_inner();
     let node = pubkey(&request.pub_key)?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let unresolved = context.read_cluster(|state| state.unresolved_htlcs(&node).count());
+    let unresolved = context.read_cluster(|state| state.receiving.unresolved_htlcs(&node).count());
     if unresolved > 0 && !request.force {
         let why = format!(
             "{unresolved} HTLCs on this front node are still unresolved: disable the node and wait until they resolve \
@@ -160,7 +161,7 @@ async fn await_state(context: &Context, node: &NodePubkey) -> Result<(), ApiErro
     let consensus = &context.consensus;
     if consensus.state().suspension().get().is_comparing() {
         consensus.unconfirmed_read_barrier().await?;
-        if context.read_cluster(|state| state.front_node(node).is_some()) {
+        if context.read_cluster(|state| state.cluster.front_node(node).is_some()) {
             return Ok(());
         }
     }
@@ -212,8 +213,9 @@ fn policy(
 ) -> FrontNodePolicy {
     context.read_cluster(|state| {
         let version = policy_version(request.fee_base_msat, request.fee_ppm, cltv_delta);
-        let taken =
-            |scid| state.all_front_nodes().any(|other| other.node != node && other.policy_of(scid).is_some());
+        let taken = |scid| {
+            state.cluster.all_front_nodes().any(|other| other.node != node && other.policy_of(scid).is_some())
+        };
         let scid = context.keys.virtual_scid(&node, version, &taken);
         FrontNodePolicy { scid, fee_base_msat: request.fee_base_msat, fee_ppm: request.fee_ppm, cltv_delta }
     })
@@ -302,7 +304,7 @@ async fn check(
 ) -> anyhow::Result<Vec<String>> {
     let NodeWiring { lnd, met, .. } = &context.wiring;
     // A node of the cluster must still get a new certificate or macaroon.
-    let is_new = context.read_cluster(|state| state.front_node(&config.node).is_none());
+    let is_new = context.read_cluster(|state| state.cluster.front_node(&config.node).is_none());
     let dialer =
         lnd::Dialer::new(config.clone(), context.config.network.name(), Arc::clone(lnd), met.clone());
     let checked = async {
@@ -351,12 +353,13 @@ fn with_address_hints(why: String, access: &FrontNodeAccess) -> String {
 
 fn find(context: &Context, node: &NodePubkey) -> Option<proto::FrontNodeInfo> {
     let links = (context.links)();
-    context.read_cluster(|state| state.front_node(node).map(|front| info(context, state, &links, front)))
+    context
+        .read_cluster(|state| state.cluster.front_node(node).map(|front| info(context, state, &links, front)))
 }
 
 fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNode) -> proto::FrontNodeInfo {
     let own = configured(context, state, &front.node);
-    let logged = state.front_node_access(&front.node);
+    let logged = state.cluster.front_node_access(&front.node);
     let endpoint = |address: &String, tls_cert: &str| proto::FrontNodeEndpoint {
         address: address.clone(),
         tls_cert: tls_cert.to_owned(),
@@ -374,11 +377,11 @@ fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNod
         ),
         (None, None) => (Vec::new(), String::new(), String::new()),
     };
-    let unresolved = state.unresolved_htlcs(&front.node).count();
+    let unresolved = state.receiving.unresolved_htlcs(&front.node).count();
     proto::FrontNodeInfo {
         pub_key: view::bytes(&front.node.0),
         alias: front.alias.clone(),
-        disabled: state.front_node_mode(&front.node) == FrontNodeMode::Disabled,
+        disabled: state.cluster.front_node_mode(&front.node) == FrontNodeMode::Disabled,
         from_configuration: own.is_some(),
         endpoints,
         macaroon_path,
@@ -389,13 +392,13 @@ fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNod
         cltv_delta: front.policy.cltv_delta.into(),
         assigned_replica: front.assigned.unwrap_or(0),
         unresolved_htlcs: u64::try_from(unresolved).unwrap_or(u64::MAX),
-        healthy: state.healthy_front_nodes().any(|healthy| healthy.node == front.node),
+        healthy: state.nodes().healthy_front_nodes().any(|healthy| healthy.node == front.node),
         link_state: links
             .iter()
             .find(|link| link.node == front.node)
             .map_or_else(String::new, LinkStatus::text),
         kind: context.kind_of(&front.node),
         offer_warning: Dependents::of(state, context.scope(), &front.node).warning(),
-        left_configuration: state.definition().left_nodes.contains(&front.node),
+        left_configuration: state.cluster.definition().left_nodes.contains(&front.node),
     }
 }

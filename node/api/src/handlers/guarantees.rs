@@ -197,7 +197,8 @@ impl Context {
             let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
             let lacks_clock = without_clock.contains(&view.alias);
             let fence = if let FenceView::Present(status) = &view.fence { Some(status) } else { None };
-            let policy = self.read_cluster(|state| state.front_node(&view.node).map(|front| front.policy));
+            let policy =
+                self.read_cluster(|state| state.cluster.front_node(&view.node).map(|front| front.policy));
             Some(NodeSetup {
                 alias: view.alias,
                 lacks_proxy,
@@ -205,7 +206,7 @@ impl Context {
                 lacks_fence: fence.is_some_and(|status| !status.save_error.is_empty()),
                 is_too_old: view.release.is_some_and(|release| !release.is_supported())
                     && self.read_cluster(|state| {
-                        state.active_front_nodes().any(|front| front.node == view.node)
+                        state.cluster.active_front_nodes().any(|front| front.node == view.node)
                     }),
                 proxy_cannot_close: fence.is_some_and(|status| status.cannot_close),
                 lacks_clock,

@@ -91,7 +91,7 @@ pub(super) fn choose(
     count: usize,
     turn: usize,
 ) -> Result<HintSelection, ApiError> {
-    choose_among(state.active_front_nodes().collect(), state, facts, amount, count, turn)
+    choose_among(state.cluster.active_front_nodes().collect(), state, facts, amount, count, turn)
 }
 
 /// Selects like [`choose`], but only among the nodes that carry hold invoices.
@@ -104,8 +104,12 @@ pub(super) fn choose_for_hold(
     count: usize,
     turn: usize,
 ) -> Result<HintSelection, ApiError> {
-    let with =
-        |wanted| state.active_front_nodes().filter(move |front| state.carries_holds(&front.node) == wanted);
+    let with = |wanted| {
+        state
+            .cluster
+            .active_front_nodes()
+            .filter(move |front| state.cluster.carries_holds(&front.node) == wanted)
+    };
     let is_cln =
         |front: &&FrontNode| facts.get(&front.node).is_some_and(|known| known.kind == Some(NodeKind::Cln));
     let (new, last_resort): (Vec<_>, Vec<_>) = with(None)
@@ -113,7 +117,7 @@ pub(super) fn choose_for_hold(
         .partition(|front| facts.get(&front.node).is_some_and(|known| known.carries_holds));
     let usable: Vec<_> = with(Some(true)).chain(new).collect();
     let usable = if usable.is_empty() { last_resort } else { usable };
-    if usable.is_empty() && state.active_front_nodes().next().is_some() {
+    if usable.is_empty() && state.cluster.active_front_nodes().next().is_some() {
         return Err(ApiError::Precondition(
             "no enabled front node carries hold invoices, because a payer could take the payment back: upgrade one to \
              LND 0.22, or to Core Lightning 26.06.10 with the current plugin and proxy (docs/hold-invoices.md)"
@@ -139,9 +143,9 @@ fn choose_among(
         ));
     }
     let is_usable = |front: &&FrontNode| all.iter().any(|usable| usable.node == front.node);
-    let healthy: Vec<_> = state.healthy_front_nodes().filter(is_usable).collect();
+    let healthy: Vec<_> = state.nodes().healthy_front_nodes().filter(is_usable).collect();
     // After a leader change, no front node counts as healthy until the new leader receives its link report.
-    let interrupted = state.interrupted_front_nodes().filter(is_usable).collect();
+    let interrupted = state.nodes().interrupted_front_nodes().filter(is_usable).collect();
     let last_resort = if healthy.is_empty() { all.clone() } else { Vec::new() };
     let is_healthy = !healthy.is_empty();
     let chosen = fill([healthy, interrupted, last_resort], facts, amount, count, turn);
@@ -330,7 +334,7 @@ mod tests {
             for (number, (kind, carries_holds)) in (1..).zip(nodes) {
                 let node = NodePubkey([number; 33]);
                 facts.insert(node, NodeFacts { kind: Some(kind), carries_holds, ..NodeFacts::default() });
-                let mut extension = mux_raft::machine::extension::CommandExtension::default();
+                let mut extension = mux_raft::machine::command::CommandExtension::default();
                 extension.carries_holds = is_recorded.then_some(carries_holds);
                 let report =
                     Command::LinkReport { node, session: 1, tip: None, inactive_channels: Vec::new() };

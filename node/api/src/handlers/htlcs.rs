@@ -25,8 +25,8 @@ pub(super) async fn list_htlcs(
             && !(request.only_unresolved && htlc.final_state.is_final())
     };
     let mut htlcs: Vec<Htlc> = context.read_cluster(|state| {
-        let all = state.all_front_nodes().flat_map(|front| state.htlcs_of(&front.node));
-        let owner = |htlc: &Htlc| state.invoice(&htlc.hash).and_then(|invoice| invoice.owner());
+        let all = state.cluster.all_front_nodes().flat_map(|front| state.receiving.htlcs_of(&front.node));
+        let owner = |htlc: &Htlc| state.receiving.invoice(&htlc.hash).and_then(|invoice| invoice.owner());
         all.filter(is_wanted)
             .filter(|htlc| context.scope().includes(owner(htlc)))
             .take(limit)

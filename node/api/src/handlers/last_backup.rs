@@ -3,7 +3,7 @@
 //! It is not in the Raft log, because a backup must also count without a quorum and at every feature level.
 
 use super::context::Context;
-use mux_raft::machine::clock::SMALL_ERROR_MS;
+use mux_raft::machine::cluster::clock::SMALL_ERROR_MS;
 use muxd_replica::link::{JournalView, Links};
 use parking_lot::Mutex;
 use std::fs::{self, File};
@@ -73,14 +73,16 @@ impl Context {
     /// future, and must not silence the alarm until then.
     fn latest_backup_ms(&self) -> u64 {
         let (date_ms, is_corrected) =
-            self.read_cluster(|state| (state.date_ms(), !state.calendar().is_empty()));
+            self.read_cluster(|state| (state.date_ms(), !state.cluster.calendar().is_empty()));
         if is_corrected { date_ms.max(self.wiring.clock.wall_ms()) + SMALL_ERROR_MS } else { u64::MAX }
     }
 
     /// Returns the time of the latest backup that this replica or a journal knows of, or 0. Returns `None` if this
     /// replica keeps no record.
     pub(super) fn last_backup_ms(&self) -> Option<u64> {
-        self.last_backup_since(self.read_cluster(|state| state.restored().map(|restored| restored.time_ms)))
+        self.last_backup_since(
+            self.read_cluster(|state| state.restore.restored().map(|restored| restored.time_ms)),
+        )
     }
 
     /// Returns whether somebody may have saved a backup. A restore is no proof, because it can start from a proxy's base.

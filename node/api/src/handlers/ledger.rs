@@ -27,7 +27,7 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::archive::LedgerView;
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::{ArchiveUnreadable, State};
+use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::types::Scope;
 use std::ops::Range;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ fn read_page(
     cursor: &str,
 ) -> Result<Page, ApiError> {
     let unreadable = |error: ArchiveUnreadable| ApiError::Internal(error.to_string());
-    let (ledger, generation) = (cell.scoped(scope).ledger(), cell.read(State::generation));
+    let (ledger, generation) = (cell.scoped(scope).ledger(), cell.read(|state| state.restore.generation()));
     let (addresses, mut page) = (context.addresses.current(), Page::default());
     if cursor.is_empty() {
         let Caveats { gaps, notes } = Caveats::of(context, scope, period);

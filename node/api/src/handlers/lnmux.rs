@@ -37,8 +37,12 @@ impl Service for LnmuxService {
         let info = context.read_cluster(|state| proto::GetInfoResponse {
             pub_key: bytes(&context.keys.node_pubkey().0),
             network: context.config.network.name().into(),
-            nodes: state.front_nodes().map(|f| proto::NodeInfo { pub_key: bytes(&f.node.0) }).collect(),
-            auto_settle: state.settings().auto_settle,
+            nodes: state
+                .cluster
+                .front_nodes()
+                .map(|f| proto::NodeInfo { pub_key: bytes(&f.node.0) })
+                .collect(),
+            auto_settle: state.cluster.settings().auto_settle,
         });
         Ok(Response::new(info))
     }

@@ -44,7 +44,7 @@ impl Issuer for Context {
         }
         let name = configured.name_in(typed)?;
         let name = name.split('+').next().unwrap_or_default().trim();
-        if self.read_cluster(|state| state.addresses().contains_key(name)) {
+        if self.read_cluster(|state| state.applications.addresses().contains_key(name)) {
             self.addresses.current().payee(typed)
         } else {
             configured.find(typed)

@@ -95,10 +95,11 @@ pub(super) async fn change_by(
 fn wanted(context: &Context) -> Vec<proto::WantedMember> {
     context.read_cluster(|state| {
         let of = |(seat, name): (&ReplicaId, &String)| {
-            let id = if state.is_open(*seat) { 0 } else { state.holder_of(*seat) };
+            let id =
+                if state.cluster.members.is_open(*seat) { 0 } else { state.cluster.members.holder_of(*seat) };
             proto::WantedMember { name: name.clone(), id }
         };
-        state.wanted().iter().map(of).collect()
+        state.cluster.members.wanted().iter().map(of).collect()
     })
 }
 

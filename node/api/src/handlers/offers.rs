@@ -58,8 +58,8 @@ impl OfferService for OfferApi {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         let (nodes, active): (Vec<_>, _) = context.read_cluster(|state| {
-            let active = state.offers().filter(|offer| offer.is_active(state.date_ms())).count();
-            (state.front_nodes().map(|front| front.node).collect(), active)
+            let active = state.applications.offers().filter(|offer| offer.is_active(state.date_ms())).count();
+            (state.cluster.front_nodes().map(|front| front.node).collect(), active)
         });
         context.check_offer_paths(nodes.clone(), deadline).await;
         let mut paths: Vec<_> = nodes.iter().map(|node| context.offer_path(node)).collect();

@@ -8,7 +8,7 @@ use mux_proto::mux::v1::{
     ConfirmRecoveryFileRequest, ConfirmRecoveryFileResponse, ResumeClusterRequest, ResumeClusterResponse,
 };
 use mux_raft::machine::Command;
-use mux_raft::machine::recovery::{RecoveryCommand, TlsIssuers};
+use mux_raft::machine::restore::{RecoveryCommand, TlsIssuers};
 use mux_raft::suspension::AWAITS_PROXIES;
 use muxd_replica::rpc;
 use std::sync::Arc;
@@ -66,12 +66,14 @@ impl RecoveryService for RecoveryApi {
         })?;
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         let (is_current, command) = context.read_cluster(|state| {
-            let has_key =
-                request.get_ref().credential_key.is_none_or(|key| key >= state.credential_key().number);
-            let is_current = has_key && state.has_current_issuers(&replicas);
+            let has_key = request
+                .get_ref()
+                .credential_key
+                .is_none_or(|key| key >= state.cluster.credential_key().number);
+            let is_current = has_key && state.restore.has_current_issuers(&replicas);
             let command =
                 state.unless_changed(Command::Recovery(RecoveryCommand::NoteRecoveryFile(replicas)));
-            (is_current, (is_current && state.is_recovery_file_outdated()).then_some(command))
+            (is_current, (is_current && state.restore.is_recovery_file_outdated()).then_some(command))
         });
         if let Some(command) = command {
             context.submit(command, None, deadline(request.metadata())).await?;
@@ -90,7 +92,8 @@ impl Context {
     /// Records in the Raft log which CAs have issued this replica's certificates, unless it knows them.
     pub async fn note_issuers(&self) {
         let Some(issuers) = self.certificates.get().map(|installer| installer.issuers()) else { return };
-        let is_due = self.read_cluster(|state| state.takes_new_work() && !state.knows_issuers(issuers));
+        let is_due =
+            self.read_cluster(|state| state.takes_new_work() && !state.restore.knows_issuers(issuers));
         if is_due && self.consensus.status().borrow().quorum {
             // The caller repeats this periodically.
             let _ =

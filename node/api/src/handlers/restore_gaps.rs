@@ -5,7 +5,7 @@ use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
 use mux_proto::mux::v1::{AcceptRestorationRequest, AcceptRestorationResponse, ReceiptGap};
-use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
+use mux_raft::machine::restore::{RecoveryCommand, RestoreGap};
 use mux_raft::machine::{Command, State};
 use muxd_common::time::format_ms;
 use muxd_replica::link::Links;
@@ -29,7 +29,12 @@ pub(super) fn gap_view(gap: &RestoreGap) -> ReceiptGap {
 
 /// Returns the gaps of the last restore, with dates.
 pub(super) fn gap_views(state: &State) -> Vec<ReceiptGap> {
-    state.restore_gaps().iter().map(|gap| gap_view(&state.calendar().dated_gap(gap))).collect()
+    state
+        .restore
+        .restore_gaps()
+        .iter()
+        .map(|gap| gap_view(&state.cluster.calendar().dated_gap(gap)))
+        .collect()
 }
 
 pub(super) async fn accept_gaps(
@@ -49,19 +54,19 @@ pub(super) async fn accept_gaps(
 impl Context {
     /// Refuses to resume a subscription across a gap, because the subscriber would miss payments without noticing.
     pub(super) fn check_resumable(&self, name: &str, after: u64) -> Result<(), ApiError> {
-        self.read_cluster(|state| match state.unaccepted_gaps().first() {
+        self.read_cluster(|state| match state.restore.unaccepted_gaps().first() {
             // The payments in a journal that turns up keep their numbers, so the subscriber must not skip them.
-            Some(gap) if state.awaits_any_journal() && (1..=state.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
+            Some(gap) if state.restore.awaits_any_journal() && (1..=state.restore.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
                 "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): retry when \
                  the proxy is back, or after an operator has run `muxcli restore accept --gaps`",
-                describe_gap(&state.calendar().dated_gap(gap))
+                describe_gap(&state.cluster.calendar().dated_gap(gap))
             ))),
-            Some(gap) if (1..state.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
+            Some(gap) if (1..state.restore.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
                 "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): \
                  reconcile the application, then run `muxcli restore accept --gaps`, or list the invoices and \
                  continue with {name} {}",
-                describe_gap(&state.calendar().dated_gap(gap)),
-                state.generation()
+                describe_gap(&state.cluster.calendar().dated_gap(gap)),
+                state.restore.generation()
             ))),
             _ => Ok(()),
         })
@@ -71,7 +76,7 @@ impl Context {
     pub(super) async fn gap_found(&self, name: &str, after: u64) -> ApiError {
         let mut applied = self.consensus.state().watch();
         loop {
-            let may_find_gaps = self.read_cluster(State::may_find_gaps);
+            let may_find_gaps = self.read_cluster(|state| state.restore.may_find_gaps());
             if let Err(error) = self.check_resumable(name, after) {
                 return error;
             }
@@ -83,9 +88,9 @@ impl Context {
 
     /// Updates the gauges of the gaps that no operator has accepted, and of the fenced nodes.
     pub fn record_restore_gaps(&self) {
-        metrics::gauge!("mux_restore_gaps")
-            .set(self.read_cluster(|state| state.unaccepted_gaps().len() + state.awaited_proxies().len())
-                as f64);
+        metrics::gauge!("mux_restore_gaps").set(self.read_cluster(|state| {
+            state.restore.unaccepted_gaps().len() + state.sets().awaited_proxies().len()
+        }) as f64);
         let views = self.running_links.get().map(Links::views).unwrap_or_default();
         metrics::gauge!("mux_fenced_nodes")
             .set(views.iter().filter(|view| view.fence.refuses()).count() as f64);

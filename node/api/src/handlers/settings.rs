@@ -5,8 +5,8 @@ use super::audit_detail::AuditDetail as _;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use mux_proto::mux::v1 as proto;
-use mux_raft::machine::internal::InternalCommand;
 use mux_raft::machine::model::Settings;
+use mux_raft::machine::receiving::internal::InternalCommand;
 use mux_raft::machine::{Command, State};
 use tonic::{Request, Response};
 
@@ -19,24 +19,25 @@ pub(super) async fn update_settings(
         return Err(ApiError::Invalid("the request contains no settings".into()).into());
     };
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let current = context.read_cluster(|state| state.settings().clone());
+    let current = context.read_cluster(|state| state.cluster.settings().clone());
     let settings = changed(current.clone(), &changes)?;
     // Propose this setting only if it changed. A client may send back the unchanged value, and that must succeed even
     // if the cluster's feature level does not support the command yet.
     if let Some(enabled) = changes.lnd_settled_at_decision
-        && enabled != context.read_cluster(State::settled_at_decision)
+        && enabled != context.read_cluster(|state| state.receiving.settled_at_decision())
     {
         context.submit(Command::SetSettledAtDecision { enabled }, fresh_request(), deadline).await?;
         tracing::info!(enabled, "changed the setting lnd_settled_at_decision");
     }
     if let Some(enabled) = changes.internal_payments
-        && enabled != context.read_cluster(State::pays_internally)
+        && enabled != context.read_cluster(|state| state.receiving.pays_internally())
     {
         context.submit(InternalCommand::SetEnabled(enabled).into(), fresh_request(), deadline).await?;
         tracing::info!(enabled, "changed the setting internal_payments");
     }
     if settings != current || changes.keep_finished_ms.is_none() {
-        let configure = |state: &State| changed(state.settings().clone(), &changes).map(Command::Configure);
+        let configure =
+            |state: &State| changed(state.cluster.settings().clone(), &changes).map(Command::Configure);
         context.submit_derived(configure, deadline).await?;
         tracing::info!(settings = to_proto(&settings).detail(), "changed the cluster settings");
     }
@@ -54,10 +55,10 @@ pub(super) async fn update_settings(
 
 pub(super) fn view(state: &State) -> proto::Settings {
     proto::Settings {
-        keep_finished_ms: Some(state.keep_finished_ms().unwrap_or(0)),
-        lnd_settled_at_decision: Some(state.settled_at_decision()),
-        internal_payments: Some(state.pays_internally()),
-        ..to_proto(state.settings())
+        keep_finished_ms: Some(state.books.keep_finished_ms().unwrap_or(0)),
+        lnd_settled_at_decision: Some(state.receiving.settled_at_decision()),
+        internal_payments: Some(state.receiving.pays_internally()),
+        ..to_proto(state.cluster.settings())
     }
 }
 

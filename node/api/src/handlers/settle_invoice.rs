@@ -10,8 +10,8 @@ use mux_proto::mux::v1 as proto;
 use mux_raft::consensus::ProposeError;
 use mux_raft::machine::State;
 use mux_raft::machine::command::Command;
+use mux_raft::machine::model::reply::{Reply, SettleReply};
 use mux_raft::machine::model::{FailReason, Invoice, InvoiceState, TemporaryCause, Verdict};
-use mux_raft::machine::reply::{Reply, SettleReply};
 use mux_raft::types::{LogIndex, PaymentHash, Preimage, SetId};
 use std::collections::BTreeSet;
 use tokio::time::Instant;
@@ -130,7 +130,7 @@ impl Context {
                 SettleIntentStatus::Gone(why) => {
                     // `part` is `None` if the HTLC set was failed before this call could read its parts.
                     let reason = self.read_cluster(|state| match part {
-                        Some(part) => failure(state.verdict(&part)?),
+                        Some(part) => failure(state.receiving.verdict(&part)?),
                         None => first_failure_after(state, &hash, committed.at.index),
                     });
                     return Err(ApiError::Precondition(
@@ -186,7 +186,7 @@ fn failure(verdict: Verdict) -> Option<String> {
 
 /// Returns a human-readable reason for the first HTLC of this invoice that was failed after log entry `index`.
 fn first_failure_after(state: &State, hash: &PaymentHash, index: LogIndex) -> Option<String> {
-    let all = state.all_front_nodes().flat_map(|front| state.htlcs_of(&front.node));
+    let all = state.cluster.all_front_nodes().flat_map(|front| state.receiving.htlcs_of(&front.node));
     let failed = all.filter(|htlc| {
         htlc.hash == *hash && htlc.decided_at_index > index && matches!(htlc.verdict, Some(Verdict::Fail(_)))
     });
@@ -195,7 +195,7 @@ fn first_failure_after(state: &State, hash: &PaymentHash, index: LogIndex) -> Op
 
 /// Returns a human-readable list of the unmet settlement preconditions.
 fn obstacles(state: &State, hash: &PaymentHash) -> String {
-    let report = state.gate_report(hash);
+    let report = state.sets().gate_report(hash);
     let obstacles = report.iter().flat_map(|report| &report.obstacles);
     let texts: Vec<_> =
         obstacles.take(OBSTACLES_SHOWN).map(|at| format!("{}: {}", at.key, at.cause)).collect();

@@ -20,7 +20,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
     let mut status = context.read_cluster(|state| proto::GetStatusResponse {
         cluster_id: view::bytes(&config.cluster_id),
         replica_id: raft.id,
-        member_slot: state.seat_of(raft.id),
+        member_slot: state.cluster.members.seat_of(raft.id),
         pub_key: view::bytes(&context.keys.node_pubkey().0),
         network: config.network.name().into(),
         leader: raft.leader.unwrap_or(0),
@@ -29,12 +29,12 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
         commit_index: raft.committed.max(state.applied().index),
         applied_index: state.applied().index,
         members: members(context, &raft),
-        front_nodes: state.front_nodes().map(|front| front_node(state, &links, front)).collect(),
+        front_nodes: state.cluster.front_nodes().map(|front| front_node(state, &links, front)).collect(),
         settings: Some(settings::view(state)),
         log_time_ms: state.date_ms(),
         state_hash: view::bytes(&state.chain_hash()),
         invoices_by_state: invoices_by_state(state.scoped(context.scope())),
-        event_sequence: state.event_sequence(),
+        event_sequence: state.receiving.event_sequence(),
         version: env!("CARGO_PKG_VERSION").into(),
         quorum: raft.quorum,
         cluster_name: config.cluster_name.clone(),
@@ -104,7 +104,7 @@ fn members(context: &Context, raft: &RaftStatus) -> Vec<proto::Member> {
 }
 
 fn front_node(state: &State, links: &[LinkStatus], front: &FrontNode) -> proto::FrontNodeStatus {
-    let unresolved = state.unresolved_htlcs(&front.node).count();
+    let unresolved = state.receiving.unresolved_htlcs(&front.node).count();
     let link = links.iter().find(|link| link.node == front.node);
     let session = front.session.as_ref();
     proto::FrontNodeStatus {
@@ -120,11 +120,11 @@ fn front_node(state: &State, links: &[LinkStatus], front: &FrontNode) -> proto::
         block_height: front.tip.map_or(0, |tip| tip.height),
         synced: front.tip.is_some_and(|tip| tip.synced),
         height_flagged: front.height_flagged,
-        held_htlcs: state.held_count(&front.node),
+        held_htlcs: state.receiving.held_count(&front.node),
         unresolved_htlcs: u64::try_from(unresolved).unwrap_or(u64::MAX),
         link_state: link.map_or_else(String::new, LinkStatus::text),
-        healthy: state.healthy_front_nodes().any(|healthy| healthy.node == front.node),
-        disabled: state.front_node_mode(&front.node) == FrontNodeMode::Disabled,
+        healthy: state.nodes().healthy_front_nodes().any(|healthy| healthy.node == front.node),
+        disabled: state.cluster.front_node_mode(&front.node) == FrontNodeMode::Disabled,
         kind: String::new(),
     }
 }

@@ -4,10 +4,10 @@
 use super::context::Context;
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::FoundInvoice;
+use mux_raft::machine::applications::offers::OfferPayment;
 use mux_raft::machine::model::{
     Event, EventKind, FailReason, FinalState, Htlc, Invoice, InvoiceKind, InvoiceState, Verdict,
 };
-use mux_raft::machine::offers::OfferPayment;
 use mux_raft::types::NodePubkey;
 use mux_raft::types::{Msat, Preimage};
 use muxd_lightning::keys::ClusterKeys;
@@ -43,7 +43,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
             _ => set.map_or(0, |set| set.sum_msat.0),
         },
         amount_received_msat: invoice.received_msat.0,
-        payment_request: invoice.bolt11().to_owned(),
+        payment_request: invoice.payment_request.clone(),
         description: description.to_owned(),
         description_hash: invoice.description_hash.map_or_else(Default::default, |hash| bytes(&hash)),
         created_at_ms: calendar.date(invoice.created_at_ms),
@@ -62,8 +62,8 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         lightning_address: address.to_owned(),
         application: context.application_name(invoice.owner()),
         set_timeout_at_ms: calendar
-            .date(context.read_cluster(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0)),
-        offer: invoice.offer_payment().as_ref().map(offer_payment),
+            .date(context.read_cluster(|state| state.sets().set_timeout_at_ms(invoice)).unwrap_or(0)),
+        offer: invoice.offer_payment.as_deref().map(offer_payment),
         internal: invoice.is_paid_internally(),
     }
 }

@@ -64,15 +64,15 @@ async fn list(context: &Context) -> Result<MemberList, ApiError> {
     context.consensus.read_barrier().await?;
     Ok(context.read_cluster(|state| MemberList {
         members,
-        retired: state.retired_replicas().clone(),
-        seats: state.seats().clone(),
+        retired: state.cluster.members.retired_replicas().clone(),
+        seats: state.cluster.members.seats().clone(),
     }))
 }
 
 /// Adds the current members that are missing from `names`. Each is added under the name that the previous list of
 /// desired members gave it, or else under its id.
 fn name_others(list: &MemberList, context: &Context, names: &mut NamesByMemberSlot) {
-    let known = context.read_cluster(|state| state.wanted().clone());
+    let known = context.read_cluster(|state| state.cluster.members.wanted().clone());
     for member in &list.members {
         let seat = list.seat_of(member.id);
         let called = || known.get(&seat).cloned().unwrap_or_else(|| seat.to_string());

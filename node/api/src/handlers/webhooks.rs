@@ -47,10 +47,16 @@ struct FoundWebhook {
 impl FoundWebhook {
     fn find(state: ScopedState<'_>, id: u64) -> Option<Self> {
         let (webhook, all) = (state.webhook(id)?.clone(), state.unscoped());
-        let owner = all.webhook_owner(id);
+        let owner = all.applications.webhook_owner(id);
         let pending_events = all.scoped(Scope::of(owner)).event_count_after(webhook.told.without_gap());
-        let missed = [false, true].map(|of_payments| all.missed_events(id, of_payments));
-        Some(Self { webhook, owner, payments: all.payment_deliveries(id).cloned(), pending_events, missed })
+        let missed = [false, true].map(|of_payments| all.applications.missed_events(id, of_payments));
+        Some(Self {
+            webhook,
+            owner,
+            payments: all.applications.payment_deliveries(id).cloned(),
+            pending_events,
+            missed,
+        })
     }
 
     /// Returns the command that removes an event from the dead letters, if it is one.
@@ -123,7 +129,7 @@ impl WebhookService for Webhooks {
             context.submit(switch(true), fresh_request(), deadline).await?;
         }
         let put = |state: &State| {
-            let current = state.webhook(id).unwrap_or(&found);
+            let current = state.applications.webhook(id).unwrap_or(&found);
             Ok(Command::PutWebhook {
                 id: Some(id),
                 url: url.as_ref().unwrap_or(&current.url).clone(),

@@ -6,7 +6,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http_body_util::{BodyExt as _, StreamBody};
-use mux_raft::machine::shares::is_within_share;
+use mux_raft::machine::applications::shares::is_within_share;
 use mux_raft::network::InboundConnectionInfo;
 use muxd_replica::grpc_timeout::{shorten_timeout, timeout_of};
 use muxd_replica::macaroon::ApplicationCaller;

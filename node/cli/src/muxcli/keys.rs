@@ -10,7 +10,7 @@ use super::recovery::save_recovery_file;
 use crate::formats::Formats;
 use clap::{Args, Subcommand};
 use mux_proto::mux::v1::{CredentialKeyStatus, GetCredentialKeyRequest, SetCredentialKeyRequest};
-use mux_raft::machine::credential_key::KeyPhase;
+use mux_raft::machine::cluster::credential_key::KeyPhase;
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::credentials::KEY_FILE;
 use muxd_replica::init::{

@@ -231,7 +231,8 @@ fn feature_level(status: &GetStatusResponse) -> String {
     if newest > level && !holders.is_empty() {
         return format!("{level}; held by replica {}", holders.join(", "));
     }
-    if old.is_empty() && level < newest && level + 1 == u32::from(mux_raft::machine::level::HOLD_NODES) {
+    if old.is_empty() && level < newest && level + 1 == u32::from(mux_raft::machine::level::SINCE.hold_nodes)
+    {
         return format!(
             "{level}; rises to {newest} when every enabled front node is reachable and new enough"
         );

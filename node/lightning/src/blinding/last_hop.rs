@@ -6,7 +6,7 @@
 use super::BlindedHop;
 use crate::keys::ClusterKeys;
 use crate::onion::blinding::{decrypt_data, encrypt_data};
-use mux_machine::machine::offers::OfferPayment;
+use mux_machine::machine::applications::offers::OfferPayment;
 use mux_machine::types::{PaymentHash, PaymentSecret};
 use secp256k1::{SECP256K1, SecretKey};
 use zeroize::Zeroizing;

@@ -4,7 +4,7 @@ use super::create::{Hint, InvoiceError, InvoiceHash, InvoiceSpec, issue_secret, 
 use crate::blinding::{BlindedInvoice, LastHop, PaymentPath};
 use crate::keys::ClusterKeys;
 use crate::secrets::Issuer;
-use mux_machine::machine::offers::OfferPayment;
+use mux_machine::machine::applications::offers::OfferPayment;
 use mux_machine::types::{BlockHeight, NodePubkey};
 use rand::CryptoRng;
 use std::collections::BTreeMap;

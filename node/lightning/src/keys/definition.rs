@@ -1,7 +1,7 @@
 //! Authenticates the privileged records of the cluster's definition.
 
 use crate::mac::hmac;
-use mux_machine::machine::definition::{JoinTerms, Mac, Signed, Subject};
+use mux_machine::machine::cluster::definition::{JoinTerms, Mac, Signed, Subject};
 use mux_machine::types::NodePubkey;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
@@ -50,7 +50,7 @@ impl DefinitionKey {
 mod tests {
     use super::*;
     use crate::keys::{ClusterKeys, ClusterSeed};
-    use mux_machine::machine::definition::PayingTerms;
+    use mux_machine::machine::cluster::definition::PayingTerms;
 
     const NODE: NodePubkey = NodePubkey([2; 33]);
 

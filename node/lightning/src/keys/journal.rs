@@ -5,7 +5,7 @@
 //! apart.
 
 use crate::mac::hmac;
-use mux_machine::machine::receipt::JournalRecord;
+use mux_machine::machine::restore::receipt::JournalRecord;
 use mux_machine::machine::sending::AttemptTag;
 use mux_machine::types::{BackupKey, NodePubkey};
 use mux_proto::mux::proxy::v1::SealedRecord;

@@ -7,7 +7,7 @@ use crate::onion::blinded_payload::{BlindedFault, BlindedPayload};
 use crate::onion::{FailureKey, FailureMessage, FinalPayload, PaymentData, PeelError, peel};
 use mux_machine::machine::command::ProposedHtlc;
 use mux_machine::machine::model::FrontNodePolicy;
-use mux_machine::machine::parts::CustomRecords;
+use mux_machine::machine::model::parts::{CustomRecords, PayerNotes};
 use mux_machine::types::{BlockHeight, Msat};
 
 /// The result of the stateless validation of an HTLC.
@@ -127,8 +127,8 @@ pub(super) fn screen_with_records(
     htlc: &InterceptedHtlc<'_>,
     policy_of: impl Fn(u64) -> Option<FrontNodePolicy>,
     height: Option<BlockHeight>,
-) -> (Screened, CustomRecords) {
-    let (on_chain, none) = (htlc.is_on_chain(), CustomRecords::default());
+) -> (Screened, PayerNotes) {
+    let (on_chain, none) = (htlc.is_on_chain(), PayerNotes::default());
     let Some(policy) = policy_of(htlc.scid) else {
         return (if on_chain { Screened::Silent } else { Screened::Foreign }, none);
     };
@@ -155,7 +155,10 @@ pub(super) fn screen_with_records(
             match checked {
                 Ok(proposed) => {
                     let records = peeled.payload.map(|payload| payload.custom).unwrap_or_default();
-                    return (Screened::Offer(Box::new(proposed)), CustomRecords(records));
+                    return (
+                        Screened::Offer(Box::new(proposed)),
+                        PayerNotes { records: CustomRecords(records), offer_payment: None },
+                    );
                 }
                 Err(rejection) => (rejection, Some(peeled.failure_key)),
             }
@@ -173,7 +176,7 @@ fn check_blinded(
     keys: &ClusterKeys,
     htlc: &InterceptedHtlc<'_>,
     policy: &FrontNodePolicy,
-) -> Result<(ProposedHtlc, CustomRecords), RejectCause> {
+) -> Result<(ProposedHtlc, PayerNotes), RejectCause> {
     let hop = LastHop::derive(keys, &htlc.hash, htlc.scid);
     let blinded =
         BlindedPayload::peel(&hop.onion_key, &htlc.hash, htlc.onion).map_err(|fault| match fault {
@@ -196,7 +199,7 @@ fn check_blinded(
     let backed_msat = blinded.amt_to_forward.min(htlc.incoming_amount_msat);
     let htlc = InterceptedHtlc { outgoing_amount_msat: htlc.outgoing_amount_msat.max(backed_msat), ..*htlc };
     let checked = check_payload(keys, &htlc, policy, &payload).map_err(|failed| failed.cause())?;
-    Ok((checked, CustomRecords(vec![payment.to_record()])))
+    Ok((checked, PayerNotes { offer_payment: Some(payment), ..PayerNotes::default() }))
 }
 
 /// Validates the payload in the same order as an ordinary final node: first against the HTLC, then against the invoice.

@@ -3,8 +3,8 @@ use super::htlc::InterceptedHtlc;
 use super::recorded_failure::answer_recorded;
 use crate::htlc::{Failure, FrontNodeCode, HtlcRequest};
 use crate::keys::{ClusterKeys, JournalKey, is_virtual_scid};
+use mux_machine::machine::model::parts::PayerNotes;
 use mux_machine::machine::model::{FailReason, FrontNodePolicy};
-use mux_machine::machine::parts::CustomRecords;
 use mux_machine::types::{BlockHeight, PaymentHash, PaymentSecret, Preimage};
 use std::sync::Arc;
 
@@ -20,12 +20,8 @@ pub trait HtlcScreener: Send + Sync + 'static {
     fn screen(&self, request: &HtlcRequest, context: &ScreenContext) -> Screened;
 
     /// Runs [`Self::screen`], and also returns the custom records in the onion of a valid HTLC.
-    fn screen_with_records(
-        &self,
-        request: &HtlcRequest,
-        context: &ScreenContext,
-    ) -> (Screened, CustomRecords) {
-        (self.screen(request, context), CustomRecords::default())
+    fn screen_with_records(&self, request: &HtlcRequest, context: &ScreenContext) -> (Screened, PayerNotes) {
+        (self.screen(request, context), PayerNotes::default())
     }
 
     /// Builds the failure for an HTLC that the cluster decided to fail. Every replica builds the same failure.
@@ -87,13 +83,9 @@ impl HtlcScreener for ClusterScreener {
         self.screen_with_records(request, context).0
     }
 
-    fn screen_with_records(
-        &self,
-        request: &HtlcRequest,
-        context: &ScreenContext,
-    ) -> (Screened, CustomRecords) {
+    fn screen_with_records(&self, request: &HtlcRequest, context: &ScreenContext) -> (Screened, PayerNotes) {
         let Ok(htlc) = InterceptedHtlc::parse(request) else {
-            return (Screened::Foreign, CustomRecords::default());
+            return (Screened::Foreign, PayerNotes::default());
         };
         let policy_of = |scid| (scid == context.policy.scid).then_some(context.policy);
         screen_with_records(&self.keys, &htlc, policy_of, context.height)

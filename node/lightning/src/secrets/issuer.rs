@@ -2,7 +2,7 @@
 
 use super::terms::KEY_EPOCH;
 use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_machine::machine::recovery::RestoreMark;
+use mux_machine::machine::restore::RestoreMark;
 use mux_machine::types::ApplicationId;
 
 /// The generation of the cluster and the application that issue an invoice.

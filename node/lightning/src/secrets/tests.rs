@@ -1,7 +1,7 @@
 use super::*;
 use crate::keys::{ClusterKeys, ClusterSeed};
 use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_machine::machine::recovery::RestoreMark;
+use mux_machine::machine::restore::RestoreMark;
 use mux_machine::types::{ApplicationId, Msat, PaymentHash, PaymentSecret, Preimage};
 use proptest::prelude::*;
 use std::collections::HashSet;

@@ -4,7 +4,7 @@
 use super::parsed::ParsedOffer;
 use crate::fields;
 use crate::transport::request_path;
-use mux_machine::machine::offers::{DESCRIPTION_BYTES_MAX, OfferRecord, PATHS_MAX};
+use mux_machine::machine::applications::offers::{DESCRIPTION_BYTES_MAX, OfferRecord, PATHS_MAX};
 use mux_machine::types::{ApplicationId, Msat, NodePubkey};
 use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_lightning::onion::message::TlvStream;

@@ -4,7 +4,7 @@ use crate::fields;
 use crate::path::MessagePath;
 use crate::signature::{self, Violation};
 use lightning::offers::offer::{Amount, Offer, Quantity};
-use mux_machine::machine::offers::OfferId;
+use mux_machine::machine::applications::offers::OfferId;
 use mux_machine::types::Msat;
 use muxd_lightning::keys::Network;
 use muxd_lightning::onion::message::TlvStream;

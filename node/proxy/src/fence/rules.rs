@@ -1,6 +1,6 @@
 //! The fence's decisions, without I/O. All times are durations since the proxy's start.
 
-use mux_machine::machine::recovery::FenceToken;
+use mux_machine::machine::restore::FenceToken;
 use mux_machine::mutant::{Mutant, planted};
 use mux_proto::mux::proxy::v1::fence_status::Verdict;
 use muxd_front_node::Generation;

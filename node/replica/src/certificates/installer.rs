@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mux_proto::mux::v1::{
     CertificateOrder, CertificateReport, GetCertificatesResponse, InstallCertificatesRequest,
 };
-use mux_raft::machine::recovery::TlsIssuers;
+use mux_raft::machine::restore::TlsIssuers;
 use mux_raft::network::ServerTls;
 use mux_raft::text_file::read_pem;
 use muxd_lightning::keys::OneTimeKey;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use mux_raft::machine::recovery::TlsIssuers;
+use mux_raft::machine::restore::TlsIssuers;
 use mux_raft::text_file;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

@@ -1,7 +1,7 @@
 //! Chooses between the cluster's time and this replica's clock when they differ.
 
 use mux_raft::clock::OutsideTime;
-use mux_raft::machine::clock::SMALL_ERROR_MS;
+use mux_raft::machine::cluster::clock::SMALL_ERROR_MS;
 
 /// An invoice may be dated this much too early or too late. That is better than refusing it.
 const HARMLESS_MS: u64 = 300_000;

@@ -3,7 +3,7 @@
 use crate::link::old_block_age;
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::clock::{Clock, OutsideTime};
-use mux_raft::machine::clock::SMALL_ERROR_MS;
+use mux_raft::machine::cluster::clock::SMALL_ERROR_MS;
 use muxd_front_node::LndClient;
 use std::ops::Range;
 use std::time::Duration;

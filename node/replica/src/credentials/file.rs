@@ -1,7 +1,7 @@
 //! The file with the newest credential key and, during the overlap, the previous one.
 
 use anyhow::{Context as _, anyhow};
-use mux_raft::machine::credential_key::KeyPhase;
+use mux_raft::machine::cluster::credential_key::KeyPhase;
 use mux_raft::text_file;
 use muxd_lightning::keys::ClusterKeys;
 use rand::CryptoRng;

@@ -16,7 +16,8 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 impl Keyring {
     /// Transfers the leadership to a voter that has the key, if this replica lacks it and there is such a voter.
     pub(crate) async fn hand_over_if_missing(&self, consensus: &dyn Consensus) {
-        let missing = consensus.state().read(|state| self.at(state).is_err().then(|| state.credential_key()));
+        let missing =
+            consensus.state().read(|state| self.at(state).is_err().then(|| state.cluster.credential_key()));
         let Some(missing) = missing else { return };
         let status = consensus.status().borrow().clone();
         for (id, member) in &status.members {

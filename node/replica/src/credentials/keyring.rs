@@ -5,7 +5,7 @@
 
 use super::file::KeyFile;
 use mux_raft::machine::State;
-use mux_raft::machine::credential_key::KeyPhase;
+use mux_raft::machine::cluster::credential_key::KeyPhase;
 use muxd_lightning::keys::{ClusterKeys, DefinitionKey};
 use parking_lot::{Mutex, RwLock};
 use std::path::PathBuf;
@@ -110,7 +110,7 @@ impl Keyring {
 
     /// Returns the keys that are valid at this state.
     pub fn at(&self, state: &State) -> Result<ValidKeys, MissingKey> {
-        self.in_phase(state.credential_key())
+        self.in_phase(state.cluster.credential_key())
     }
 
     /// Returns whether the replica has no key besides key 0.

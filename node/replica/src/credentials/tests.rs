@@ -13,7 +13,7 @@ fn after(former: Option<&KeyFile>) -> KeyFile {
 
 fn state_of(file: Option<&KeyFile>) -> State {
     let mut state = State::default();
-    assert!(file.is_none_or(|file| state.advance_credential_key(file.phase())));
+    assert!(file.is_none_or(|file| state.cluster.advance_credential_key(file.phase())));
     state
 }
 

@@ -5,7 +5,7 @@ use super::local::file_fingerprint;
 use super::merge::{configured_endpoints, verified_networks, verified_terms};
 use crate::ip_network::Network;
 use crate::joined::reference;
-use mux_raft::machine::definition::{DefinitionCommand, Join, JoinTerms, PayingTerms};
+use mux_raft::machine::cluster::definition::{DefinitionCommand, Join, JoinTerms, PayingTerms};
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodePolicy};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::NodePubkey;
@@ -38,8 +38,10 @@ impl Definition {
         let node = request.node;
         let configured = self.local.configured(state, &node);
         let former = verified_terms(&self.key(state), state, &node);
-        let is_same =
-            state.front_node_access(&node).is_some_and(|now| now.endpoints == request.access.endpoints);
+        let is_same = state
+            .cluster
+            .front_node_access(&node)
+            .is_some_and(|now| now.endpoints == request.access.endpoints);
         let kept = former.filter(|_| is_same).and_then(|terms| terms.replaced_certificates.clone());
         let needed =
             configured.and_then(|front| self.cache.lock().certificates.replaced_by(front, &request.access));
@@ -62,11 +64,11 @@ impl Definition {
     /// chose it or they already send it there. Such a path is signed, so that a restore accepts it. The state machine
     /// refuses the command for a node that is set up for sending.
     pub fn add_by_path(&self, state: &State, request: JoinRequest) -> Command {
-        let terms = state.definition().joins.get(&request.node);
+        let terms = state.cluster.definition().joins.get(&request.node);
         let is_paying = terms.is_some_and(|terms| terms.value.paying.is_some());
         // Signed terms would let a marker select the macaroon of an initial join file.
         let is_in_use = !reference::is_joined(&request.access)
-            && state.has_unchecked_path(&request.node, &request.access);
+            && state.cluster.has_unchecked_path(&request.node, &request.access);
         if (request.is_budget_admin || is_in_use) && !is_paying && state.takes_new_work() {
             let join = Join { file: None, ..self.sign(state, request, None, false) };
             return DefinitionCommand::Join(Box::new(join)).into();
@@ -90,8 +92,12 @@ impl Definition {
                 // A renewal does not undo `front-node sending off`, nor outlast a right that only the configuration gave.
                 let is_own = |marker: &str| reference::replaced_by(marker).is_none();
                 // Terms with a wrong MAC can still withhold the right.
-                let stored =
-                    state.definition().joins.get(&node).and_then(|signed| signed.value.paying.as_ref());
+                let stored = state
+                    .cluster
+                    .definition()
+                    .joins
+                    .get(&node)
+                    .and_then(|signed| signed.value.paying.as_ref());
                 let own = stored.filter(|stored| stored.macaroon.as_deref().is_some_and(is_own));
                 let is_on = !is_file_paying && own.is_none_or(|own| own.is_on);
                 Some(PayingTerms { macaroon: Some(marker), is_on })
@@ -99,7 +105,8 @@ impl Definition {
             None => former.or_else(|| (is_file_paying && is_budget_admin).then(PayingTerms::default)),
         };
         let terms = JoinTerms { access: reference::name(&node, &access), replaced_certificates, paying };
-        let (terms, replaces) = (self.key(state).sign_terms(&node, terms), state.definition().mac_of(&node));
+        let (terms, replaces) =
+            (self.key(state).sign_terms(&node, terms), state.cluster.definition().mac_of(&node));
         Join { node, alias, policy, access, terms, replaces, file, is_initial: false }
     }
 
@@ -117,7 +124,7 @@ impl Definition {
         let former = verified_terms(&self.key(state), state, &node)?;
         let paying = PayingTerms { macaroon: Some(former.paying.as_ref()?.macaroon.clone()?), is_on };
         let terms = self.key(state).sign_terms(&node, JoinTerms { paying: Some(paying), ..former.clone() });
-        Some(DefinitionCommand::SetTerms { node, terms, replaces: state.definition().mac_of(&node)? })
+        Some(DefinitionCommand::SetTerms { node, terms, replaces: state.cluster.definition().mac_of(&node)? })
     }
 
     pub fn set_webhook_networks(&self, state: &State, networks: &[Network]) -> DefinitionCommand {
@@ -126,7 +133,7 @@ impl Definition {
 
     /// Returns the commands that sign every valid record with `key`, unless that has signed it already.
     pub fn sign_again(&self, state: &State, key: &DefinitionKey) -> Vec<DefinitionCommand> {
-        let joins = state.definition().joins.iter().filter_map(|(node, signed)| {
+        let joins = state.cluster.definition().joins.iter().filter_map(|(node, signed)| {
             let terms = key.sign_terms(node, verified_terms(&self.key(state), state, node)?.clone());
             (terms != *signed).then_some(DefinitionCommand::SetTerms {
                 node: *node,
@@ -141,6 +148,6 @@ impl Definition {
 }
 
 fn networks_command(key: &DefinitionKey, state: &State, networks: Vec<String>) -> DefinitionCommand {
-    let replaces = state.definition().webhook_networks.as_ref().map(|former| former.mac);
+    let replaces = state.cluster.definition().webhook_networks.as_ref().map(|former| former.mac);
     DefinitionCommand::SetWebhookNetworks { networks: key.sign_networks(networks), replaces }
 }

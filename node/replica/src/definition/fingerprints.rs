@@ -26,7 +26,9 @@ impl Definition {
         let networks: BTreeSet<String> = effective.webhook_networks.iter().map(ToString::to_string).collect();
         let nodes: Vec<String> = effective.fronts.keys().map(ToString::to_string).collect();
         let mut zones = zones(&self.local.zones, state);
-        zones.retain(|seat, _| !state.retired_replicas().contains(&state.holder_of(*seat)));
+        zones.retain(|seat, _| {
+            !state.cluster.members.retired_replicas().contains(&state.cluster.members.holder_of(*seat))
+        });
         let merged = [
             ("cluster.zones", format!("{zones:?}")),
             ("front_nodes", nodes.join(" ")),
@@ -36,7 +38,7 @@ impl Definition {
         let all = merged.into_iter().chain(self.local.shared.clone());
         let mut values: BTreeMap<_, _> = all.map(|(key, value)| (key.to_owned(), hash(&value))).collect();
         for (node, front) in &effective.fronts {
-            let alias = state.front_node(node).map_or(&front.alias, |known| &known.alias);
+            let alias = state.cluster.front_node(node).map_or(&front.alias, |known| &known.alias);
             let of_node = [
                 ("alias", front.alias.clone()),
                 ("zone", front.zone.clone()),
@@ -53,13 +55,17 @@ impl Definition {
 }
 
 fn of_log(state: &State) -> u64 {
-    let nodes = state.front_nodes().map(|front| {
-        let access = state.front_node_access(&front.node);
+    let nodes = state.cluster.front_nodes().map(|front| {
+        let access = state.cluster.front_node_access(&front.node);
         let access = access.map(|access| (reference::name(&front.node, access), &access.zone));
         format!("{} {} {} {access:?}\n", front.node, front.alias, front.policy.scid)
     });
-    let retired = state.retired_replicas().len();
-    hash(&format!("{} {retired}\n{}", state.definition().revision, nodes.collect::<Vec<_>>().concat()))
+    let retired = state.cluster.members.retired_replicas().len();
+    hash(&format!(
+        "{} {retired}\n{}",
+        state.cluster.definition().revision,
+        nodes.collect::<Vec<_>>().concat()
+    ))
 }
 
 /// Returns a positive number that a gauge represents exactly.

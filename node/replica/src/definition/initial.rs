@@ -7,7 +7,7 @@ use super::changes::JoinRequest;
 use super::merge::is_removed;
 use crate::joined::reference;
 use mux_raft::consensus::Consensus;
-use mux_raft::machine::definition::{DefinitionCommand, Join, NAME_BYTES_MAX};
+use mux_raft::machine::cluster::definition::{DefinitionCommand, Join, NAME_BYTES_MAX};
 use mux_raft::machine::model::{FrontNode, FrontNodeAccess};
 use mux_raft::machine::{Command, Reply, State};
 use mux_raft::types::ReplicaId;
@@ -65,7 +65,7 @@ impl Definition {
     fn registrations(&self, state: &State) -> Vec<Command> {
         let is_missing = |front: &&FrontNodeConfig| {
             self.local.is_initial(&front.node)
-                && state.front_node(&front.node).is_none()
+                && state.cluster.front_node(&front.node).is_none()
                 && !is_removed(state, &front.node)
         };
         let put = |front: &FrontNodeConfig| Command::PutFrontNode {
@@ -80,18 +80,19 @@ impl Definition {
         // The other replicas' `cluster.zones` may predate a member, and they are not restarted when it is added.
         let mut zones = self.local.zones.clone();
         zones.retain(|_, zone| zone.len() <= NAME_BYTES_MAX);
-        zones.entry(state.seat_of(id)).or_insert_with(|| self.local.initial_zone.clone());
-        zones.retain(|seat, zone| !zone.is_empty() && !state.definition().zones.contains_key(seat));
+        zones.entry(state.cluster.members.seat_of(id)).or_insert_with(|| self.local.initial_zone.clone());
+        zones.retain(|seat, zone| !zone.is_empty() && !state.cluster.definition().zones.contains_key(seat));
         let zones =
             zones.into_iter().map(|(seat, zone)| DefinitionCommand::SetZone { seat, zone, is_initial: true });
         let joins = self.local.initial_files.iter().filter_map(|(node, file)| {
             let front = self.local.configured(state, node)?;
             // A node that the cluster already has keeps its fees and its zone.
-            let zone = state.front_node_access(node).map_or(&front.zone, |access| &access.zone).clone();
+            let zone =
+                state.cluster.front_node_access(node).map_or(&front.zone, |access| &access.zone).clone();
             let request = JoinRequest {
                 node: *node,
                 alias: front.alias.clone(),
-                policy: state.front_node(node).map_or(front.policy, |known| known.policy),
+                policy: state.cluster.front_node(node).map_or(front.policy, |known| known.policy),
                 access: FrontNodeAccess { zone, ..file.access.clone() },
                 paying_marker: file.paying_marker.clone(),
                 is_budget_admin: true,
@@ -99,14 +100,14 @@ impl Definition {
             let join = Join { is_initial: true, ..self.sign(state, request, None, false) };
             Some(DefinitionCommand::Join(Box::new(join)))
         });
-        let old_paths = state.front_nodes().filter_map(|front| self.sign_old_path(state, front));
+        let old_paths = state.cluster.front_nodes().filter_map(|front| self.sign_old_path(state, front));
         joins.chain(zones).chain(old_paths).collect()
     }
 
     /// Signs a macaroon's path from before feature level 13, so that a restore can tell it from a forged one.
     fn sign_old_path(&self, state: &State, front: &FrontNode) -> Option<DefinitionCommand> {
-        let (node, records) = (front.node, state.definition());
-        let access = state.front_node_access(&node).filter(|access| !reference::is_joined(access))?;
+        let (node, records) = (front.node, state.cluster.definition());
+        let access = state.cluster.front_node_access(&node).filter(|access| !reference::is_joined(access))?;
         if records.checked_paths.contains(&node)
             || records.joins.contains_key(&node)
             || self.local.configured(state, &node).is_some()

@@ -156,7 +156,7 @@ impl LocalDefinition {
     /// Returns whether the node's initial join file was applied, so that the Raft log takes precedence.
     pub fn is_applied(&self, state: &State, node: &NodePubkey) -> bool {
         let file = self.initial_files.get(node);
-        file.is_some_and(|file| state.definition().applied_files.contains(&file.fingerprint))
+        file.is_some_and(|file| state.cluster.definition().applied_files.contains(&file.fingerprint))
     }
 
     /// Returns the node's configuration, if that takes precedence.

@@ -8,7 +8,7 @@ use super::local::{LocalDefinition, Vetting};
 use crate::ip_network::Network;
 use crate::joined::reference;
 use mux_raft::machine::State;
-use mux_raft::machine::definition::{JoinTerms, PayingTerms, Subject};
+use mux_raft::machine::cluster::definition::{JoinTerms, PayingTerms, Subject};
 use mux_raft::machine::model::{FrontNode, FrontNodeAccess, FrontNodeMode};
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_front_node::{CertificateSource, EndpointConfig, FrontNodeConfig};
@@ -59,24 +59,29 @@ impl Effective {
     /// mean that the configuration is outdated.
     pub fn knows_all_payers(&self, state: &State) -> bool {
         let is_unknown = |node: NodePubkey| {
-            !self.fronts.contains_key(&node) && state.all_front_nodes().all(|front| front.node != node)
+            !self.fronts.contains_key(&node)
+                && state.cluster.all_front_nodes().all(|front| front.node != node)
         };
-        let mut unread = state.restore_gaps().iter().filter_map(|gap| gap.node);
+        let mut unread = state.restore.restore_gaps().iter().filter_map(|gap| gap.node);
         // Signed tags came with the same feature level as the right to pay in the Raft log.
-        self.are_payers_configured && !(state.lacks_only_signed_payments() && unread.any(is_unknown))
+        self.are_payers_configured && !(state.restore.lacks_only_signed_payments() && unread.any(is_unknown))
     }
 
     /// Returns whether the restore has the payments of every node, so that no operator must check the list of payers. That
     /// list may be outdated, or another replica may have had a longer one.
     pub(crate) fn has_all_payments(&self, state: &State) -> bool {
-        let mut nodes = state.front_nodes().map(|front| &front.node).chain(self.fronts.keys());
-        self.knows_all_payers(state) && nodes.all(|node| state.has_all_payments_of(node))
+        let mut nodes = state.cluster.front_nodes().map(|front| &front.node).chain(self.fronts.keys());
+        self.knows_all_payers(state) && nodes.all(|node| state.restore.has_all_payments_of(node))
     }
 
     /// Returns the nodes whose payments a reconciliation must read. Only the budget admin, or an operator who can edit the
     /// configuration, can give up a lost one.
     pub(crate) fn payers_to_reconcile(&self, state: &State) -> BTreeSet<NodePubkey> {
-        let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
+        let used = state
+            .sending
+            .nodes_used_for_sending()
+            .iter()
+            .filter(|node| state.cluster.front_node(node).is_some());
         used.copied().chain(self.possible_payers()).collect()
     }
 
@@ -109,7 +114,7 @@ pub(super) fn merge(
     key: &DefinitionKey,
     state: &State,
 ) -> Effective {
-    let (records, mut effective) = (state.definition(), Effective::default());
+    let (records, mut effective) = (state.cluster.definition(), Effective::default());
     let logged_networks = verified_networks(key, state);
     if records.webhook_networks.is_some() && logged_networks.is_none() {
         effective.rejected.push("webhooks.allow".into());
@@ -117,12 +122,16 @@ pub(super) fn merge(
     effective.webhook_networks = local.webhook_networks.clone().unwrap_or_else(|| {
         logged_networks.into_iter().flatten().filter_map(|network| network.parse().ok()).collect()
     });
-    let nodes =
-        local.fronts.iter().map(|front| front.node).chain(state.all_front_nodes().map(|front| front.node));
+    let nodes = local
+        .fronts
+        .iter()
+        .map(|front| front.node)
+        .chain(state.cluster.all_front_nodes().map(|front| front.node));
     for node in nodes.collect::<BTreeSet<_>>() {
         let terms = verified_terms(key, state, &node);
         if records.joins.contains_key(&node) && terms.is_none() {
-            let alias = state.front_node(&node).map_or_else(|| node.to_string(), |front| front.alias.clone());
+            let alias =
+                state.cluster.front_node(&node).map_or_else(|| node.to_string(), |front| front.alias.clone());
             effective.rejected.push(format!("front_nodes.{alias}"));
         }
         effective.signed_nodes.extend(terms.map(|_| node));
@@ -149,7 +158,7 @@ fn is_granted(terms: &PayingTerms) -> bool {
 
 /// Returns the zones by member slot.
 pub fn zones(configured: &BTreeMap<ReplicaId, String>, state: &State) -> BTreeMap<ReplicaId, String> {
-    let mut zones = state.definition().zones.clone();
+    let mut zones = state.cluster.definition().zones.clone();
     zones.extend(configured.clone());
     zones.retain(|_, zone| !zone.is_empty());
     zones
@@ -157,11 +166,11 @@ pub fn zones(configured: &BTreeMap<ReplicaId, String>, state: &State) -> BTreeMa
 
 /// Returns the domain of the Lightning addresses, which is empty if there is none.
 pub fn domain<'a>(configured: Option<&'a str>, state: &'a State) -> &'a str {
-    configured.unwrap_or_else(|| state.definition().domain.as_str())
+    configured.unwrap_or_else(|| state.cluster.definition().domain.as_str())
 }
 
 pub(super) fn verified_networks<'a>(key: &DefinitionKey, state: &'a State) -> Option<&'a Vec<String>> {
-    let signed = state.definition().webhook_networks.as_ref()?;
+    let signed = state.cluster.definition().webhook_networks.as_ref()?;
     key.verifies(Subject::WebhookNetworks(&signed.value), &signed.mac).then_some(&signed.value)
 }
 
@@ -171,8 +180,8 @@ pub(super) fn verified_terms<'a>(
     state: &'a State,
     node: &NodePubkey,
 ) -> Option<&'a JoinTerms> {
-    let signed = state.definition().joins.get(node)?;
-    let is_for_access = match state.front_node_access(node) {
+    let signed = state.cluster.definition().joins.get(node)?;
+    let is_for_access = match state.cluster.front_node_access(node) {
         Some(access) => reference::name(node, access) == signed.value.access,
         None => is_removed(state, node),
     };
@@ -181,7 +190,7 @@ pub(super) fn verified_terms<'a>(
 
 /// Returns whether an operator removed the node. A removal overrides every configuration file.
 pub(crate) fn is_removed(state: &State, node: &NodePubkey) -> bool {
-    state.front_node_mode(node) == FrontNodeMode::Removed
+    state.cluster.front_node_mode(node) == FrontNodeMode::Removed
 }
 
 fn configured(
@@ -191,7 +200,7 @@ fn configured(
     front: &FrontNodeConfig,
     terms: Option<&JoinTerms>,
 ) -> FrontNodeConfig {
-    let Some(access) = state.front_node_access(&front.node) else { return front.clone() };
+    let Some(access) = state.cluster.front_node_access(&front.node) else { return front.clone() };
     let name = reference::name(&front.node, access);
     let renewed = reference::renewed_path(&name, &access.macaroon, &front.macaroon);
     // An administrator may have replaced the certificate before the configuration let the node pay.
@@ -227,11 +236,11 @@ fn logged(
     node: &NodePubkey,
     is_signed: bool,
 ) -> Option<FrontNodeConfig> {
-    let access = state.front_node_access(node)?;
-    let mut front = from_log(state.front_node(node)?, access, &local.dir);
+    let access = state.cluster.front_node_access(node)?;
+    let mut front = from_log(state.cluster.front_node(node)?, access, &local.dir);
     let is_vetted = match local.vetting {
         Vetting::Never => false,
-        Vetting::ExceptOldPaths => state.definition().checked_paths.contains(node),
+        Vetting::ExceptOldPaths => state.cluster.definition().checked_paths.contains(node),
         Vetting::ExceptSigned => !is_signed,
     };
     if is_vetted && !reference::is_joined(access) {

@@ -6,9 +6,9 @@ use crate::credentials::{KEY_FILE, KeyFile};
 use crate::joined::reference;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
-use mux_raft::machine::definition::{DefinitionCommand, Join};
+use mux_raft::machine::cluster::definition::{DefinitionCommand, Join};
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy};
-use mux_raft::machine::recovery::{RestoreGap, Takeover};
+use mux_raft::machine::restore::{RestoreGap, Takeover};
 use mux_raft::machine::{Command, Reply};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::join::{JoinEndpoint, JoinFile};
@@ -203,7 +203,7 @@ fn a_restore_knows_all_payers_only_if_the_configuration_lists_them_and_the_raft_
         state.begin_lineage(Takeover::default());
         let gap =
             RestoreGap { node: Some(node), alias: String::new(), from_ms: 0, to_ms: 0, cause: String::new() };
-        state.set_gaps(vec![gap], BTreeMap::new());
+        state.restore.set_gaps(vec![gap], BTreeMap::new());
         assert_eq!(replica.definition.refresh(&state).knows_all_payers(&state), is_known);
     }
     grant_bob(&replica, &replica.definition);
@@ -373,7 +373,7 @@ async fn the_node_of_an_initial_join_file_is_registered_below_level_13_and_keeps
     let dir = tempfile::tempdir().unwrap();
     let definition = Definition::new(with_alice(dir.path(), &certificate(), false, true), key(1));
     let log = Arc::new(LocalConsensus::new(1, 1_000));
-    let registered = || log.state().read(|state| state.front_node(&NODE).map(|front| front.policy));
+    let registered = || log.state().read(|state| state.cluster.front_node(&NODE).map(|front| front.policy));
     Arc::clone(&definition).register_initial(Arc::clone(&log) as _).await;
     assert_eq!(registered(), Some(POLICY));
     let policy = FrontNodePolicy { scid: 2, fee_ppm: 5, ..POLICY };

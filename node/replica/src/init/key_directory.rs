@@ -10,7 +10,7 @@ use super::recovery_file::{RecoveryFile, configs_in};
 use crate::certificates::{SECRET_MODE, replace_bytes, replace_file};
 use crate::credentials::{KEY_FILE, KeyFile};
 use anyhow::{Context as _, ensure};
-use mux_raft::machine::credential_key::KeyPhase;
+use mux_raft::machine::cluster::credential_key::KeyPhase;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use rand::{rand_core::UnwrapErr, rngs::SysRng};
 use sha2::{Digest as _, Sha256};

@@ -21,9 +21,15 @@ impl RecoveryFile {
     /// Returns the corrections, and a warning for each way in which the file is outdated.
     pub fn compare_with(&self, state: &State) -> Result<(LastKnown, Vec<String>), InitError> {
         let listed: BTreeSet<ReplicaId> = self.members.keys().filter_map(|id| id.parse().ok()).collect();
-        let is_retired = |seat: &ReplicaId| state.retired_replicas().contains(&state.holder_of(*seat));
-        let unlisted: Vec<_> =
-            state.member_slots().filter(|seat| !is_retired(seat) && !listed.contains(seat)).collect();
+        let is_retired = |seat: &ReplicaId| {
+            state.cluster.members.retired_replicas().contains(&state.cluster.members.holder_of(*seat))
+        };
+        let unlisted: Vec<_> = state
+            .cluster
+            .members
+            .member_slots()
+            .filter(|seat| !is_retired(seat) && !listed.contains(seat))
+            .collect();
         let mut removed: BTreeSet<_> = listed.iter().copied().filter(is_retired).collect();
         let mut warnings = Vec::new();
         // The removed members stand in for those whose addresses are unknown, so that the cluster keeps its size.
@@ -34,7 +40,7 @@ impl RecoveryFile {
                 muxd_common::logs::list(&listed)
             ));
         }
-        if !state.has_current_issuers(&self.issuers()) {
+        if !state.restore.has_current_issuers(&self.issuers()) {
             warnings.push(
                 "the recovery file is from before the TLS keys were replaced, so the new cluster has the old keys, even if they \
                  were leaked, and clients with the newer api.pem refuse it. Use a newer file. If there is none, give clients the \
@@ -43,7 +49,7 @@ impl RecoveryFile {
             );
         }
         let (logged, keys) =
-            (state.credential_key(), self.credential_keys(&ClusterKeys::derive(&self.seed()?))?);
+            (state.cluster.credential_key(), self.credential_keys(&ClusterKeys::derive(&self.seed()?))?);
         let lost_key =
             (logged.number > 0 && !keys.is_some_and(|keys| keys.fits(logged))).then_some(logged.number);
         if let Some(number) = lost_key {
@@ -53,6 +59,6 @@ impl RecoveryFile {
                  `muxcli keys rotate`"
             ));
         }
-        Ok((LastKnown { removed, zones: state.definition().zones.clone(), lost_key }, warnings))
+        Ok((LastKnown { removed, zones: state.cluster.definition().zones.clone(), lost_key }, warnings))
     }
 }

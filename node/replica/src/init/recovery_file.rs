@@ -11,7 +11,7 @@ use crate::credentials::{KEY_FILE, KeyFile};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use mux_raft::machine::recovery::TlsIssuers;
+use mux_raft::machine::restore::TlsIssuers;
 use mux_raft::text_file;
 use mux_raft::types::ReplicaId;
 use muxd_common::input::address::listener;

@@ -88,12 +88,12 @@ impl JoinedMacaroons {
     fn unused(&self) -> Vec<String> {
         let mut names = self.store.names_older_than(UNUSED_AGE);
         self.consensus.state().read(|state| {
-            for front in state.front_nodes() {
-                if let Some(access) = state.front_node_access(&front.node) {
+            for front in state.cluster.front_nodes() {
+                if let Some(access) = state.cluster.front_node_access(&front.node) {
                     names.retain(|name| *name != reference::name(&front.node, access));
                 }
             }
-            for (node, terms) in &state.definition().joins {
+            for (node, terms) in &state.cluster.definition().joins {
                 if let Some(marker) = terms.value.paying.as_ref().and_then(|paying| paying.macaroon.as_ref())
                 {
                     names.retain(|name| *name != reference::paying_name(node, marker));

@@ -95,7 +95,7 @@ fn show(vacancy: &vacancy::StreamVacancy) {
 
 /// Resets the gauges for interceptor streams that no replica holds, because only the leader reports them.
 fn show_none_vacant(state: &mux_raft::machine::State) {
-    for front in state.front_nodes() {
+    for front in state.cluster.front_nodes() {
         metrics::gauge!("mux_lnd_stream_missing_seconds", "node" => front.alias.clone()).set(0.0);
     }
 }

@@ -103,7 +103,8 @@ pub struct RescueConfig {
 impl RescueConfig {
     /// Returns the margin for one HTLC. A value that is too low to protect it counts as none.
     pub(super) fn margin(configured: Option<BlockHeight>, state: &State, key: &CircuitKey) -> BlockHeight {
-        let automatic = || if state.has_wide_margin(key) { RESCUE_MARGIN_WIDE } else { RESCUE_MARGIN_MIN };
+        let automatic =
+            || if state.sets().has_wide_margin(key) { RESCUE_MARGIN_WIDE } else { RESCUE_MARGIN_MIN };
         configured.filter(|blocks| *blocks > RESCUE_MARGIN_MIN).unwrap_or_else(automatic)
     }
 }

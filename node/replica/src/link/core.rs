@@ -168,7 +168,7 @@ impl LinkCore {
         let unchecked = self.stream.take().filter(|stream| stream.unchecked);
         let mut stream = unchecked.unwrap_or_else(|| StreamState::new(number, id, self.backend.order, now));
         (stream.degraded, stream.unchecked) = (how == StreamMode::Degraded, how == StreamMode::Unchecked);
-        let front = state.front_node(&self.config.node);
+        let front = state.cluster.front_node(&self.config.node);
         stream.claims = front.filter(|_| how == StreamMode::Takeover).map(|front| front.last_session);
         self.stream = Some(stream);
         self.state_changed(state, now);
@@ -281,7 +281,7 @@ impl LinkCore {
 
     /// Claims the link in the Raft log, in place of an owner that is down.
     pub(crate) fn claim(&mut self, state: &State, now: MonotonicMs) {
-        let last = state.front_node(&self.config.node).map(|front| front.last_session);
+        let last = state.cluster.front_node(&self.config.node).map(|front| front.last_session);
         if let Some(stream) = &mut self.stream {
             stream.claims = last;
         }

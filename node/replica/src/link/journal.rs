@@ -42,7 +42,7 @@ use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::{InvoiceKind, InvoiceState};
-use mux_raft::machine::receipt::{JournalRecord, Receipt};
+use mux_raft::machine::restore::receipt::{JournalRecord, Receipt};
 use mux_raft::machine::{ArchiveUnreadable, Command};
 use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash};
 use muxd_front_node::{LndClient, LndError};
@@ -129,7 +129,7 @@ impl ReceiptSource {
     fn is_new_node(&self) -> bool {
         self.consensus
             .state()
-            .read(|state| state.front_node(&self.node).is_some() && !state.has_used(&self.node))
+            .read(|state| state.cluster.front_node(&self.node).is_some() && !state.has_used(&self.node))
     }
 
     /// Dates the gaps that precede the node's first session so that every backup covers them, because the node has
@@ -194,7 +194,7 @@ impl ReceiptSource {
         let mut invoices = BTreeMap::<_, BTreeMap<_, _>>::new();
         for part in hold_parts(command) {
             let key = CircuitKey { node: self.node, chan_id: part.chan_id, htlc_id: part.htlc_id };
-            if self.consensus.state().read(|state| state.htlc(&key).is_none()) {
+            if self.consensus.state().read(|state| state.receiving.htlc(&key).is_none()) {
                 invoices.entry(part.hash).or_default().insert(key, part.incoming_expiry);
             }
         }

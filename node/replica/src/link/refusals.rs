@@ -64,7 +64,7 @@ impl RefusalHistory {
         let (reason, has_invoice) = match response.action {
             ResponseAction::Fail(reason) => (reasons::of_decision(reason), true),
             ResponseAction::Reject { cause, .. } => {
-                (reasons::of_rejection(cause), state.invoice(&hash).is_some())
+                (reasons::of_rejection(cause), state.receiving.invoice(&hash).is_some())
             }
             _ => return,
         };

@@ -23,7 +23,7 @@ impl SlotReporter {
     /// Returns the command to propose, if the state differs from the list.
     pub(super) fn check(&mut self, node: NodePubkey, state: &State, now: MonotonicMs) -> Option<Command> {
         let listed = self.unreported.as_ref().filter(|_| now >= self.check_at && state.takes_new_work())?;
-        let recorded: BTreeMap<_, _> = state.channel_slots(&node).collect();
+        let recorded: BTreeMap<_, _> = state.cluster.channel_slots(&node).collect();
         let changed = listed
             .iter()
             .filter(|(id, slots)| recorded.get(id) != Some(slots))
@@ -61,7 +61,7 @@ mod tests {
                 consensus.commit(command, None);
                 (entries, now) = (entries + 1, now + CHECK_INTERVAL_MS);
             }
-            (entries, consensus.state().read(|state| state.channel_slots(&node).collect::<Vec<_>>()))
+            (entries, consensus.state().read(|state| state.cluster.channel_slots(&node).collect::<Vec<_>>()))
         };
         assert_eq!(report(vec![(1, 483)]), (0, vec![]));
         let many: Vec<_> = (0..500).map(|id| (id, 30)).collect();

@@ -2,8 +2,8 @@
 
 use super::journal::{Comparison, Evidence};
 use mux_raft::consensus::Consensus;
+use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
-use mux_raft::machine::{State, level};
 use mux_raft::suspension::SuspensionState;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -43,8 +43,8 @@ pub(super) async fn confirm_state(
 
 /// Returns whether version 0.9.0 may have used a front node with this state. It did not record that a proxy has stored a head.
 fn may_be_of_0_9(state: &State) -> bool {
-    let is_used = |front: &FrontNode| front.last_session > 0 && !state.awaits_check(&front.node);
-    state.feature_level() < level::HEADS && state.front_nodes().any(is_used)
+    let is_used = |front: &FrontNode| front.last_session > 0 && !state.restore.awaits_check(&front.node);
+    !state.rules.heads && state.cluster.front_nodes().any(is_used)
 }
 
 /// `evidence` is `None` for a front node that has not been compared.

@@ -186,6 +186,7 @@ mod tests {
         let label = (!address.is_empty()).then(|| keys().secrets().label(address));
         let (secret, hash) = keys().secrets().issue_labelled(&terms, label, &mut rand::rng()).unwrap();
         Invoice {
+            offer_payment: None,
             hash,
             secret,
             terms,
@@ -226,7 +227,7 @@ mod tests {
         let new =
             NewInvoice { hash, secret, terms, payment_request, description, description_hash: Some([1; 32]) };
         local.commit(Command::AddInvoice(Box::new(new)), None);
-        let events: Vec<_> = local.state().read(|state| state.events_after(0).cloned().collect());
+        let events: Vec<_> = local.state().read(|state| state.receiving.events_after(0).cloned().collect());
         let consensus: Arc<dyn Consensus> = Arc::new(local);
         let blocking = BlockingRunner::inline(|_| panic!("an invoice in memory needs no blocking thread"));
         let found = Arc::new(addresses(&["shop"])).of_events(events.iter(), &consensus, &blocking).await;

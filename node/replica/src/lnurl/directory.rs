@@ -34,13 +34,13 @@ impl AddressDirectory {
     pub fn current(&self) -> Arc<Addresses> {
         let mut latest = self.latest.lock();
         let changed = self.consensus.state().read(|state| {
-            let revision = (state.address_revision(), state.definition().revision);
+            let revision = (state.applications.address_revision(), state.cluster.definition().revision);
             (revision != latest.0).then(|| {
                 (
                     revision,
                     self.configured_at(state),
-                    state.addresses().clone(),
-                    state.address_names().clone(),
+                    state.applications.addresses().clone(),
+                    state.applications.address_names().clone(),
                 )
             })
         });

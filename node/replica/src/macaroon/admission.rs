@@ -14,7 +14,7 @@ use futures::future::{Either, Ready, ready};
 use http::{HeaderMap, Request, Response};
 use mux_raft::clock::Clock;
 use mux_raft::consensus::Consensus;
-use mux_raft::machine::spent_tokens::SpentToken;
+use mux_raft::machine::applications::spent_tokens::SpentToken;
 use mux_raft::network::InboundConnectionInfo;
 use mux_raft::types::ApplicationId;
 use muxd_console::token::{self, Purpose, TokenError, TokenKey};

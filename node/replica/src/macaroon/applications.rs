@@ -49,7 +49,8 @@ impl ApplicationGate {
         let refused = |request: &Request<T>, refusal: Refusal| {
             refuse(&self.refusals, &CallRecord::of(request), &refusal, caller.style)
         };
-        let Some(application) = self.consensus.state().read(|state| state.application(caller.id).cloned())
+        let Some(application) =
+            self.consensus.state().read(|state| state.applications.application(caller.id).cloned())
         else {
             return Err(refused(request, Refusal::Revoked(caller.root_key)));
         };

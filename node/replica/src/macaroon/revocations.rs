@@ -194,7 +194,7 @@ impl Revocations {
     /// Returns whether this is an application's key that the applied state has neither registered nor revoked.
     fn is_unknown(&self, key: RevocableKey) -> bool {
         key.application.zip(key.id).is_some_and(|(owner, id)| {
-            !self.consensus.state().read(|state| state.is_application_key(owner, id))
+            !self.consensus.state().read(|state| state.applications.is_application_key(owner, id))
                 && !is_revoked_in_log(&*self.consensus, id)
         })
     }

@@ -21,5 +21,5 @@ impl RootKeys for RevokedCredentials {
 }
 
 pub(super) fn is_revoked_in_log(consensus: &dyn Consensus, id: u64) -> bool {
-    consensus.state().read(|state| state.root_keys().get(&id).is_some_and(|key| key.revoked))
+    consensus.state().read(|state| state.applications.root_keys().get(&id).is_some_and(|key| key.revoked))
 }

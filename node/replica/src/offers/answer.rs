@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use mux_proto::mux::proxy::v1::{FindMessageRouteRequest, QueuedMessage, SendMessageRequest};
 use mux_raft::blocking::WorkFailed;
 use mux_raft::machine::State;
-use mux_raft::machine::offers::{OfferId, OfferPayment};
+use mux_raft::machine::applications::offers::{OfferId, OfferPayment};
 use mux_raft::types::{ApplicationId, Msat, NodePubkey};
 use muxd_lightning::blinding::BlindedInvoice;
 use muxd_offers::fetch::{Fetch, FetchedInvoice};
@@ -255,7 +255,7 @@ fn read_request(
 }
 
 fn owner_if_active(state: &State, id: &OfferId) -> Result<Option<ApplicationId>, &'static str> {
-    match state.offer(id) {
+    match state.applications.offer(id) {
         Some(offer) if offer.is_active(state.date_ms()) => Ok(offer.record.owner),
         Some(offer) if offer.is_disabled => Err("the offer is disabled"),
         Some(_) => Err("the offer has expired"),

@@ -84,12 +84,12 @@ pub(super) struct Demand {
 
 impl Demand {
     pub(super) fn update(&mut self, state: &State) {
-        let (revision, now_ms) = (Some(state.offers_revision()), state.date_ms());
+        let (revision, now_ms) = (Some(state.applications.offers_revision()), state.date_ms());
         if self.revision == revision && self.next_expiry_ms.is_none_or(|at_ms| now_ms < at_ms) {
             return;
         }
         *self = Self { revision, ..Self::default() };
-        for offer in state.offers().filter(|offer| offer.is_active(now_ms)) {
+        for offer in state.applications.offers().filter(|offer| offer.is_active(now_ms)) {
             *self.offers_by_nodes.entry(offer.record.front_nodes.clone()).or_default() += 1;
             self.next_expiry_ms = self.next_expiry_ms.into_iter().chain(offer.record.expires_at_ms).min();
         }

@@ -58,8 +58,9 @@ impl Sender {
         mut permit: Option<SendPermit>,
     ) {
         let mut tried = TriedGrants::new();
-        let counted =
-            permit.as_ref().and_then(|_| self.read(|state| Some(state.payment_in_flight(&hash)?.root_key)));
+        let counted = permit
+            .as_ref()
+            .and_then(|_| self.read(|state| Some(state.sending.payment_in_flight(&hash)?.root_key)));
         loop {
             let closed = self.watches.lock().track(hash, request.tag);
             let (mut fate, tried) = (RequestDelivery::Pending, tried.entry(request.node).or_default());
@@ -119,7 +120,7 @@ impl Sender {
     /// Returns a payment if its open attempt has this tag.
     pub(super) fn open_payment(&self, hash: &PaymentHash, tag: AttemptTag) -> Option<OutgoingPayment> {
         self.read(|state| {
-            let payment = state.payment_in_flight(hash)?;
+            let payment = state.sending.payment_in_flight(hash)?;
             // Each step of a payment begins here.
             if invariants::are_enabled() {
                 core::check_invariants(payment);
@@ -220,8 +221,8 @@ impl AttemptTracker<'_> {
     }
 
     fn name_fee_limit(&self, state: &State) -> Option<Failure> {
-        let payment = state.payment_in_flight(&self.hash)?;
-        let budget_msat = state.budgets().get(&payment.root_key)?.limits.fee_max(payment.amount_msat);
+        let payment = state.sending.payment_in_flight(&self.hash)?;
+        let budget_msat = state.sending.budgets().get(&payment.root_key)?.limits.fee_max(payment.amount_msat);
         let cause = if payment.fee_limit_msat < budget_msat { Cause::CallerFee } else { Cause::BudgetFee };
         Some(cause.failure_with(&format!(" of {}", format_amount(payment.fee_limit_msat.0))))
     }
@@ -253,7 +254,8 @@ impl AttemptTracker<'_> {
                 Ok(Verdict::Confirmed) => self.doubt("the connection to the front node broke"),
                 Err(why) => self.doubt(&why.to_string()),
             }
-            let intervals = self.sender.read(|state| state.payments_in_flight().len()) / POLLS_PER_INTERVAL;
+            let intervals =
+                self.sender.read(|state| state.sending.payments_in_flight().len()) / POLLS_PER_INTERVAL;
             sleep(POLL_INTERVAL * u32::try_from(intervals).unwrap_or(1).max(1)).await;
         }
     }
@@ -392,7 +394,7 @@ impl AttemptTracker<'_> {
             .map(|record| PaymentRecord { tag: self.sender.own_tag(&record), ..records::record(record) });
         let found = record.as_ref().and_then(|record| record.tag);
         let (is_logged, is_of_payment, is_restored, is_owned) = self.sender.read(|state| {
-            let payment = state.payment_in_flight(&self.hash);
+            let payment = state.sending.payment_in_flight(&self.hash);
             let mut attempts = payment.iter().flat_map(|payment| &payment.attempts);
             (
                 payment.and_then(OutgoingPayment::open_attempt).is_some_and(|open| open.is_seen),

@@ -5,8 +5,8 @@
 
 use super::Sender;
 use super::timers::{CALL_TIMEOUT, POLL_INTERVAL};
+use mux_raft::machine::State;
 use mux_raft::machine::sending::{AttemptTag, OutgoingPayment, SendingCommand};
-use mux_raft::machine::{State, level};
 use mux_raft::types::PaymentHash;
 use muxd_common::task;
 use std::sync::Arc;
@@ -39,8 +39,11 @@ impl Sender {
 
     async fn cancel(&self, hash: PaymentHash, id: AttemptTag) {
         let is_due = |state: &State| {
-            state.feature_level() >= level::CANCELED_PAYMENTS
-                && state.payments_with_hash(&hash).any(|one| one.id == id && !state.is_payment_canceled(one))
+            state.rules.canceled_payments
+                && state
+                    .sending
+                    .payments_with_hash(&hash)
+                    .any(|one| one.id == id && !state.sending.is_payment_canceled(one))
         };
         while self.read(is_due) && !self.stop.is_cancelled() {
             match self.commit(SendingCommand::Cancel { hash, id }, Instant::now() + CALL_TIMEOUT).await {
@@ -54,7 +57,10 @@ impl Sender {
     pub(super) fn notify_canceled(&self) {
         let watches = self.watches.lock();
         self.read(|state| {
-            let canceled = state.payments_in_flight().filter(|payment| state.is_payment_canceled(payment));
+            let canceled = state
+                .sending
+                .payments_in_flight()
+                .filter(|payment| state.sending.is_payment_canceled(payment));
             for attempt in canceled.filter_map(OutgoingPayment::open_attempt) {
                 watches.canceled(attempt.request.tag).cancel();
             }

@@ -14,7 +14,7 @@ const NOTE_MAX: usize = 1_500;
 impl Sender {
     /// Makes every replica track this hash as FAILED for this budget while it has no payment, even if the call ends now.
     pub fn note_declined(self: &Arc<Self>, root_key: u64, hash: &PaymentHash) {
-        if self.read(|state| state.was_declined(root_key, hash)) {
+        if self.read(|state| state.sending.was_declined(root_key, hash)) {
             return;
         }
         let quota = self.quota(Scope::of(ApplicationId::of_budget_key(root_key)), Some(root_key));

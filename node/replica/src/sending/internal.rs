@@ -1,4 +1,4 @@
-//! Pays the cluster's own invoices without a route. [`mux_raft::machine::internal`] has the steps and their reasons.
+//! Pays the cluster's own invoices without a route. [`mux_raft::machine::receiving::internal`] has the steps and their reasons.
 
 use super::draining::SendPermit;
 use super::records::failure;
@@ -10,8 +10,8 @@ use crate::payout_causes::payee;
 use futures::future::join_all;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::State;
-use mux_raft::machine::internal::{DueStep, InternalCommand, InvoiceClaim};
 use mux_raft::machine::model::{Invoice, InvoiceKind};
+use mux_raft::machine::receiving::internal::{DueStep, InternalCommand, InvoiceClaim};
 use mux_raft::machine::sending::{
     AttemptRequest, Failure, FailureReason, NewPayment, OutgoingPayment, PaymentOrder, SendingCommand,
 };
@@ -49,12 +49,12 @@ impl Sender {
 
     /// Returns why a payment to one of the cluster's invoices must take a route, if it must.
     pub fn why_routed(&self) -> Option<&'static str> {
-        if !self.read(State::pays_internally) {
+        if !self.read(|state| state.receiving.pays_internally()) {
             return Some(IS_OFF);
         }
         // Only a link's owner writes a copy.
         let works = |view: &FrontNodeView| {
-            has_working_copy(view) && self.read(|state| state.is_link_live(&view.node))
+            has_working_copy(view) && self.read(|state| state.nodes().is_link_live(&view.node))
         };
         (!self.front_views().iter().any(works)).then_some(NO_JOURNAL)
     }
@@ -115,7 +115,8 @@ impl Sender {
         // As for a routed payment, a call that has ended must not pay any more: see `start`.
         task::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(async move {
             let committed = this.commit(start, deadline).await;
-            let open = this.read(|state| state.internal_payment(&hash).filter(|one| one.id == id).cloned());
+            let open =
+                this.read(|state| state.sending.internal_payment(&hash).filter(|one| one.id == id).cloned());
             let is_in_time = committed.is_ok() && open.is_some() && Instant::now() < deadline;
             let started = match (committed, open) {
                 (_, Some(payment)) => Ok(Started::Payment(Box::new(payment))),

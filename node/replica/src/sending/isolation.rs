@@ -59,7 +59,7 @@ impl HashView {
     /// Returns the hash's sender if that is a removed application with the caller's name.
     fn predecessor(&self, state: &State) -> Option<ApplicationId> {
         let owner = self.hidden.as_ref().filter(|_| self.is_taken())?.owner()?;
-        let all = state.all_applications();
+        let all = state.applications.all_applications();
         (all.get(&owner)?.name == all.get(&self.scope.application()?)?.name).then_some(owner)
     }
 }

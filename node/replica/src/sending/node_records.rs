@@ -47,7 +47,7 @@ impl Sender {
             views.iter().any(|view| view.node == *node && view.kind == Some(NodeKind::Cln))
         };
         let lnds = effective.paying.keys().copied().filter(|node| !is_cln(node));
-        self.read(|state| lnds.filter(|node| state.front_node(node).is_some()).collect())
+        self.read(|state| lnds.filter(|node| state.cluster.front_node(node).is_some()).collect())
     }
 
     /// Returns the page of a node's payments before this `payment_index`, or the newest page for 0.

@@ -97,7 +97,7 @@ impl PayingNodes {
     /// Returns the nodes that may pay and were not removed from the cluster.
     pub(super) fn members(&self, state: &State) -> Vec<NodePubkey> {
         let effective = self.definition.at(state);
-        effective.sending_nodes().filter(|node| state.front_node(node).is_some()).collect()
+        effective.sending_nodes().filter(|node| state.cluster.front_node(node).is_some()).collect()
     }
 
     /// Returns a client for a node. The macaroon file is read every time, so rotating it needs no restart.
@@ -168,6 +168,7 @@ impl PayingNodes {
         let views: Vec<_> = views.collect();
         let describe = |view: FrontNodeView, state: &State| {
             let here = state
+                .sending
                 .payments_in_flight()
                 .filter(|one| one.open_attempt().is_some_and(|open| open.request.is_at(&view.node)));
             let in_flight_msat = here.map(|payment| payment.amount_msat.0).fold(0, u64::saturating_add);
@@ -176,8 +177,8 @@ impl PayingNodes {
             NodeState {
                 node: view.node,
                 is_connected: view.is_compared,
-                is_enabled: state.front_node_mode(&view.node) == FrontNodeMode::Active,
-                is_exclusive: state.is_exclusive(&view.node),
+                is_enabled: state.cluster.front_node_mode(&view.node) == FrontNodeMode::Active,
+                is_exclusive: state.sending.is_exclusive(&view.node),
                 is_stalled: view.is_chain_stalled,
                 is_fenced: view.fence.refuses(),
                 is_cln: view.kind == Some(NodeKind::Cln),

@@ -5,7 +5,7 @@ use super::nodes::{NodeState, PayingNodes};
 use super::probes::{NodeProbes, Obstacle};
 use mux_proto::mux::v1::PayingNode;
 use mux_raft::machine::State;
-use mux_raft::machine::disk_space::NewWork;
+use mux_raft::machine::books::disk_space::NewWork;
 use mux_raft::machine::sending::BudgetLimits;
 use mux_raft::types::{ApplicationId, Scope};
 
@@ -76,7 +76,10 @@ impl Sender {
     /// Returns what this replica can send from the budgets of a scope. Makes no call.
     pub fn availability(&self, scope: Scope) -> Availability {
         let (limits, is_disk_low) = self.read(|state| {
-            (budget_limits(state, scope), state.disk_refusal(NewWork::Record, scope.application()).is_some())
+            (
+                budget_limits(state, scope),
+                state.books.disk_refusal(NewWork::Record, scope.application()).is_some(),
+            )
         });
         let has_quorum = self.consensus.status().borrow().quorum;
         let halts = [
@@ -121,7 +124,8 @@ impl Sender {
             connected: state.is_connected,
             disabled: !state.is_enabled,
             outbound_msat: balance_sat.saturating_mul(1_000).saturating_sub(state.in_flight_msat),
-            in_flight: u32::try_from(self.read(|all| all.open_attempts_at(&state.node))).unwrap_or(u32::MAX),
+            in_flight: u32::try_from(self.read(|all| all.sending.open_attempts_at(&state.node)))
+                .unwrap_or(u32::MAX),
             last_error,
             problem: problem.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
             sendable_msat: state.sendable_msat.min(within_cap_msat),
@@ -135,7 +139,8 @@ impl Sender {
 }
 
 fn budget_limits(state: &State, scope: Scope) -> Vec<BudgetLimits> {
-    let own = state.budgets().keys().filter(|key| scope.includes(ApplicationId::of_budget_key(**key)));
+    let own =
+        state.sending.budgets().keys().filter(|key| scope.includes(ApplicationId::of_budget_key(**key)));
     own.filter_map(|key| Some(state.active_budget(*key)?.limits)).collect()
 }
 

@@ -26,7 +26,7 @@ impl Sender {
 
     /// Returns a payment as LND's API shows it, with its date. Reads the state.
     pub fn lnd_payment(&self, payment: &OutgoingPayment) -> Payment {
-        lnd_payment(&self.read(|state| state.calendar().dated_payment(payment)))
+        lnd_payment(&self.read(|state| state.cluster.calendar().dated_payment(payment)))
     }
 
     /// Streams a payment that is in flight: at once, and whenever its HTLCs change. The stream does not end.
@@ -70,7 +70,8 @@ impl Sender {
 
     /// Returns a payment in flight and the version of its HTLCs, if that is higher than `version`.
     fn changed_since(&self, scope: Scope, hash: &PaymentHash, version: u64) -> Option<(u64, Payment)> {
-        let tag = self.read(|state| Some(state.payment_in_flight(hash)?.open_attempt()?.request.tag))?;
+        let tag =
+            self.read(|state| Some(state.sending.payment_in_flight(hash)?.open_attempt()?.request.tag))?;
         let (version, htlcs) = self.watches.lock().htlcs_since(tag, version)?;
         let payment = self.open_payment(hash, tag).filter(|payment| scope.includes(payment.owner()))?;
         Some((version, Payment { htlcs, ..self.lnd_payment(&payment) }))

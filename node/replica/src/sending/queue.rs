@@ -42,7 +42,11 @@ impl Sender {
         tried: &[Grant],
     ) -> Result<Option<Grant>, Failure> {
         let has_others = |state: &State| {
-            state.budgets().keys().any(|key| *key != payment.root_key && state.active_budget(*key).is_some())
+            state
+                .sending
+                .budgets()
+                .keys()
+                .any(|key| *key != payment.root_key && state.active_budget(*key).is_some())
         };
         if !self.read(has_others) {
             return Ok(None);
@@ -77,7 +81,7 @@ impl Sender {
         let (mut load, mut unknown) = (Load::default(), Vec::new());
         let (watches, demands) = (self.watches.lock(), self.demands.lock());
         self.read(|state| {
-            for other in state.payments_in_flight().filter(|other| other.hash != payment.hash) {
+            for other in state.sending.payments_in_flight().filter(|other| other.hash != payment.hash) {
                 let Some(request) = other.open_attempt().map(|attempt| attempt.request) else { continue };
                 let (is_own, is_here) = (other.root_key == payment.root_key, request.node == *node);
                 let first_hops = || watches.first_hops(request.tag).filter(move |_| is_here);

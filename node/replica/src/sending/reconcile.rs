@@ -190,8 +190,9 @@ impl Sender {
         let mut history = self.history(*node);
         while let Some(page) = history.next_page().await? {
             for payment in page {
-                let is_missable =
-                    |tag: &AttemptTag| tag.is_signed() || !self.read(State::lacks_only_signed_payments);
+                let is_missable = |tag: &AttemptTag| {
+                    tag.is_signed() || !self.read(|state| state.restore.lacks_only_signed_payments())
+                };
                 let Some(id) = self.own_tag(&payment).filter(is_missable) else { continue };
                 let new = new_payment(&payment, id).context("it listed an invalid payment")?;
                 if self.find(new.hash).await?.is_some_and(|known| known.success().is_some()) {

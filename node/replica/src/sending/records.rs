@@ -10,7 +10,7 @@ use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::lnrpc::{Hop, HtlcAttempt, Payment, PaymentFailureReason as LndReason, Route};
 use mux_proto::routerrpc::SendPaymentRequest;
-use mux_raft::machine::internal::INTERNAL_CHAN_ID;
+use mux_raft::machine::receiving::internal::INTERNAL_CHAN_ID;
 use mux_raft::machine::sending::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome, OutgoingPayment,
     SendingCommand, Success,

@@ -17,9 +17,9 @@ use super::{SendError, Sender, not_reconciled};
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::floor;
-use mux_raft::machine::disk_space::NewWork;
-use mux_raft::machine::internal::InvoiceClaim;
+use mux_raft::machine::books::disk_space::NewWork;
 use mux_raft::machine::model::FrontNodeMode;
+use mux_raft::machine::receiving::internal::InvoiceClaim;
 use mux_raft::machine::sending::{
     AttemptRequest, AttemptTag, Failure, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder,
     SendingCommand,
@@ -207,7 +207,7 @@ impl Sender {
         may_record: impl FnOnce(bool) -> bool,
     ) -> Option<Failure> {
         let owner = ApplicationId::of_budget_key(order.root_key);
-        if let Some(refusal) = self.read(|state| state.disk_refusal(NewWork::Record, owner)) {
+        if let Some(refusal) = self.read(|state| state.books.disk_refusal(NewWork::Record, owner)) {
             return Some(failure(FailureReason::NoRoute, &refusal.to_string()));
         }
         // An outage of the front nodes is not the caller's fault, and only a record can report a failure during one.
@@ -222,7 +222,7 @@ impl Sender {
     /// Returns the limit of calls per second of the application that has this budget.
     pub(super) fn calls_max(&self, root_key: u64) -> Option<u32> {
         let id = ApplicationId::of_budget_key(root_key)?;
-        self.read(|state| state.application(id)?.settings.calls_per_second_max)
+        self.read(|state| state.applications.application(id)?.settings.calls_per_second_max)
     }
 
     /// Returns a caller's view of a hash by a linearizable read.
@@ -290,7 +290,7 @@ impl Sender {
             return format!("sending is off on this replica: {}", self.sending_remedy());
         }
         let reason = |(node, record): &(NodePubkey, NodeRecord)| {
-            let is_enabled = self.read(|state| state.front_node_mode(node) == FrontNodeMode::Active);
+            let is_enabled = self.read(|state| state.cluster.front_node_mode(node) == FrontNodeMode::Active);
             let unused = if is_enabled { STALLED } else { "it is disabled" };
             let why = record.as_ref().err().map_or_else(|| unused.to_owned(), ToString::to_string);
             format!("; {}: {why}", self.alias(node))
@@ -303,7 +303,9 @@ impl Sender {
         if node.is_internal() {
             return "internal".into();
         }
-        self.read(|state| state.front_node(node).map_or_else(|| node.short(), |front| front.alias.clone()))
+        self.read(|state| {
+            state.cluster.front_node(node).map_or_else(|| node.short(), |front| front.alias.clone())
+        })
     }
 }
 

@@ -27,7 +27,7 @@ impl Sender {
     pub async fn look_up_foreign(&self, hash: &PaymentHash, quota: &Quota) -> Vec<(NodePubkey, NodeRecord)> {
         let Some(nodes) = self.nodes() else { return Vec::new() };
         let mut shared = self.read(|state| nodes.members(state));
-        shared.retain(|node| !self.read(|state| state.is_exclusive(node)));
+        shared.retain(|node| !self.read(|state| state.sending.is_exclusive(node)));
         if !shared.is_empty() {
             quota.pace_lookup().await;
         }

@@ -9,7 +9,6 @@ use super::timers::CHECK_MAX;
 use crate::payout_causes::Cause;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::sending::{AttemptTag, Outcome};
-use mux_raft::machine::{State, level};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use tokio::time::sleep;
 
@@ -18,12 +17,16 @@ impl Sender {
     pub(super) fn node_to_wait_for(&self) -> Option<NodePubkey> {
         let nodes = self.nodes().filter(|nodes| !self.has_enabled_node(nodes))?;
         let disabled = self.members_in(nodes, FrontNodeMode::Disabled).pop();
-        disabled.filter(|_| self.read(State::feature_level) >= level::WAITING_PAYMENTS)
+        disabled.filter(|_| self.read(|state| state.rules.waiting_payments))
     }
 
     fn members_in(&self, nodes: &PayingNodes, mode: FrontNodeMode) -> Vec<NodePubkey> {
         self.read(|state| {
-            nodes.members(state).into_iter().filter(|node| state.front_node_mode(node) == mode).collect()
+            nodes
+                .members(state)
+                .into_iter()
+                .filter(|node| state.cluster.front_node_mode(node) == mode)
+                .collect()
         })
     }
 
@@ -46,7 +49,7 @@ impl Sender {
             } else {
                 self.watches.lock().confirm(tag);
                 let is_over = self.read(|state| {
-                    state.time_ms() >= payment.retry_until_ms || state.is_payment_canceled(&payment)
+                    state.time_ms() >= payment.retry_until_ms || state.sending.is_payment_canceled(&payment)
                 });
                 if is_over || (is_starter && self.may_stop_waiting(hash, tag, &outcome).await) {
                     break;

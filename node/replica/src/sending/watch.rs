@@ -205,26 +205,27 @@ impl Sender {
         let stalled = availability.payers.iter().filter(|payer| payer.obstacle == Some(Obstacle::Stalled));
         metrics::gauge!("mux_outgoing_stalled_nodes").set(stalled.count() as f64);
         self.read(|state| {
-            let totals = state.sending_totals();
+            let totals = state.sending.sending_totals();
             metrics::counter!("mux_outgoing_payments_total", "result" => "succeeded")
                 .absolute(totals.succeeded);
             metrics::counter!("mux_outgoing_payments_total", "result" => "failed").absolute(totals.failed);
             metrics::counter!("mux_outgoing_sent_msat_total").absolute(totals.sent_msat);
             metrics::counter!("mux_outgoing_fees_msat_total").absolute(totals.fees_msat);
-            let (internal, Msat(internal_msat)) = state.internal_totals();
+            let (internal, Msat(internal_msat)) = state.receiving.internal_totals();
             metrics::counter!("mux_internal_payments_total").absolute(internal);
             metrics::counter!("mux_internal_paid_msat_total").absolute(internal_msat);
-            metrics::gauge!("mux_outgoing_payments_in_flight").set(state.payments_in_flight().len() as f64);
-            let oldest_ms = state.payments_in_flight().map(|payment| payment.created_at_ms).min();
+            metrics::gauge!("mux_outgoing_payments_in_flight")
+                .set(state.sending.payments_in_flight().len() as f64);
+            let oldest_ms = state.sending.payments_in_flight().map(|payment| payment.created_at_ms).min();
             let age_ms = oldest_ms.map_or(0, |created_ms| state.time_ms().saturating_sub(created_ms));
             metrics::gauge!("mux_outgoing_oldest_in_flight_seconds").set(age_ms as f64 / 1e3);
             // A deleted budget is exported once more, which sets its gauges to 0.
-            let budgets = state.budgets();
+            let budgets = state.sending.budgets();
             let earlier =
                 std::mem::replace(&mut *self.exported_budgets.lock(), budgets.keys().copied().collect());
             for id in budgets.keys().chain(earlier.iter().filter(|id| !budgets.contains_key(*id))) {
                 let spent = budgets.get(id).map(|budget| budget.spent_msat(state.time_ms()));
-                let used = spent.map_or(0, |spent| spent.saturating_add(state.reserved_msat(*id)));
+                let used = spent.map_or(0, |spent| spent.saturating_add(state.sending.reserved_msat(*id)));
                 let day_max = state.active_budget(*id).map_or(0, |budget| budget.limits.day_max_msat.0);
                 metrics::gauge!("mux_budget_used_msat", "root_key" => id.to_string()).set(used as f64);
                 metrics::gauge!("mux_budget_day_max_msat", "root_key" => id.to_string()).set(day_max as f64);
@@ -235,6 +236,9 @@ impl Sender {
 
 /// Returns each open attempt's payment hash and request, and whether the Raft log says that LND has its record.
 fn open_attempts(state: &State) -> BTreeMap<AttemptTag, (PaymentHash, AttemptRequest, bool)> {
-    let open = state.payments_in_flight().filter_map(|payment| Some((payment.hash, payment.open_attempt()?)));
+    let open = state
+        .sending
+        .payments_in_flight()
+        .filter_map(|payment| Some((payment.hash, payment.open_attempt()?)));
     open.map(|(hash, attempt)| (attempt.request.tag, (hash, attempt.request, attempt.is_seen))).collect()
 }

@@ -101,11 +101,11 @@ fn record_node(node: &NodeSample) {
 
 impl StateSample {
     fn of(state: &State) -> Self {
-        let healthy: BTreeSet<_> = state.healthy_front_nodes().map(|front| front.node).collect();
-        let current: BTreeSet<_> = state.front_nodes().map(|front| front.alias.as_str()).collect();
+        let healthy: BTreeSet<_> = state.nodes().healthy_front_nodes().map(|front| front.node).collect();
+        let current: BTreeSet<_> = state.cluster.front_nodes().map(|front| front.alias.as_str()).collect();
         let (mut collecting, mut accepted, mut held_msat) = (0, 0, 0_u64);
         let mut min_blocks: Option<i64> = None;
-        for invoice in state.undecided_sets() {
+        for invoice in state.receiving.undecided_sets() {
             if invoice.state == InvoiceState::Accepted {
                 accepted += 1;
             } else {
@@ -114,13 +114,13 @@ impl StateSample {
             held_msat = held_msat.saturating_add(invoice.set.as_ref().map_or(0, |set| set.sum_msat.0));
             min_blocks = min_blocks.into_iter().chain(blocks_left(state, invoice)).min();
         }
-        for set in state.competing_sets() {
+        for set in state.receiving.competing_sets() {
             collecting += 1;
             held_msat = held_msat.saturating_add(set.sum_msat.0);
         }
         // Include removed front nodes, so that their unresolved HTLCs stay visible.
-        let nodes = state.all_front_nodes().map(|front| {
-            let unresolved = state.unresolved_htlcs(&front.node).take(HTLCS_SCANNED_MAX);
+        let nodes = state.cluster.all_front_nodes().map(|front| {
+            let unresolved = state.receiving.unresolved_htlcs(&front.node).take(HTLCS_SCANNED_MAX);
             let (mut count, mut unconfirmed) = (0, 0);
             let mut deadline: Option<BlockHeight> = None;
             for htlc in unresolved {
@@ -131,14 +131,14 @@ impl StateSample {
                 }
                 unconfirmed += usize::from(htlc.final_state == FinalState::Unconfirmed);
             }
-            let height = state.height_for(&front.node);
+            let height = state.nodes().height_for(&front.node);
             let blocks =
                 |(deadline, height): (BlockHeight, BlockHeight)| i64::from(deadline) - i64::from(height);
             NodeSample {
                 min_blocks: deadline.zip(height).map(blocks),
                 alias: front.alias.clone(),
-                held: state.held_count(&front.node),
-                under_pressure: state.channels_under_pressure(&front.node),
+                held: state.receiving.held_count(&front.node),
+                under_pressure: state.sets().channels_under_pressure(&front.node),
                 unresolved: count,
                 unconfirmed,
                 healthy: healthy.contains(&front.node),
@@ -151,9 +151,9 @@ impl StateSample {
             collecting,
             accepted,
             held_msat,
-            sequence: state.event_sequence(),
+            sequence: state.receiving.event_sequence(),
             time_ms: state.date_ms(),
-            unexpected: state.unexpected_settles().count(),
+            unexpected: state.receiving.unexpected_settles().count(),
             min_blocks,
             nodes: nodes.collect(),
         }
@@ -163,9 +163,9 @@ impl StateSample {
 /// Returns the blocks left until the settle deadline of the invoice's current HTLC set. Negative if the deadline has
 /// passed.
 fn blocks_left(state: &State, invoice: &mux_raft::machine::model::Invoice) -> Option<i64> {
-    let deadline = state.settle_deadline_height(&invoice.hash)?;
+    let deadline = state.sets().settle_deadline_height(&invoice.hash)?;
     let nodes = invoice.set.iter().flat_map(|set| &set.parts).map(|key| key.node);
-    let height = nodes.filter_map(|node| state.height_for(&node)).max()?;
+    let height = nodes.filter_map(|node| state.nodes().height_for(&node)).max()?;
     Some(i64::from(deadline) - i64::from(height))
 }
 

@@ -150,11 +150,11 @@ impl Dispatcher {
     fn follow(&self, routes: &mut BTreeMap<Feed, FeedState>) {
         self.consensus.state().read(|state| {
             routes.retain(|feed, _| feed.checkpointed(state).is_some());
-            for webhook in state.webhooks() {
+            for webhook in state.applications.webhooks() {
                 for topic in [Topic::Invoices, Topic::Payments] {
                     let feed = Feed { webhook: webhook.id, topic };
                     let Some((told, dead)) = feed.checkpointed(state) else { continue };
-                    let new = || self.route(webhook, state.webhook_owner(webhook.id), told);
+                    let new = || self.route(webhook, state.applications.webhook_owner(webhook.id), told);
                     let route = routes.entry(feed).or_insert_with(new);
                     route.deliveries.set_listed(dead.len());
                     self.update(route, webhook);

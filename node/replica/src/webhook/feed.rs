@@ -36,8 +36,12 @@ impl Feed {
     /// Returns the checkpointed cursor and the dead letters, or `None` if the webhook does not have this feed.
     pub(super) fn checkpointed(self, state: &State) -> Option<(&DeliveryCursor, &VecDeque<DeadLetter>)> {
         match self.topic {
-            Topic::Invoices => state.webhook(self.webhook).map(|known| (&known.told, &known.dead)),
-            Topic::Payments => state.payment_deliveries(self.webhook).map(|known| (&known.told, &known.dead)),
+            Topic::Invoices => {
+                state.applications.webhook(self.webhook).map(|known| (&known.told, &known.dead))
+            }
+            Topic::Payments => {
+                state.applications.payment_deliveries(self.webhook).map(|known| (&known.told, &known.dead))
+            }
         }
     }
 
@@ -110,9 +114,9 @@ impl FeedReader<'_> {
             let Change { sequence, time_ms, hash, .. } = change;
             // A payment from a late journal keeps the id with which an earlier cluster may have delivered it.
             (change.sequence, change.time_ms) = self.consensus.state().read(|state| {
-                let original = state.original_event(sequence);
+                let original = state.restore.original_event(sequence);
                 original.map_or((sequence, time_ms), |(sequence, time_ms)| {
-                    (sequence, state.calendar().date(time_ms))
+                    (sequence, state.cluster.calendar().date(time_ms))
                 })
             });
             let is_internal = change.state.is_decided() && internal.contains(&hash);
@@ -123,7 +127,7 @@ impl FeedReader<'_> {
                 message: Message::with_details(&change, offers.get(&hash), is_internal),
             }
         };
-        let calendar = self.consensus.state().read(|state| state.calendar().clone());
+        let calendar = self.consensus.state().read(|state| state.cluster.calendar().clone());
         let changes =
             page.events.iter().filter_map(|event| Change::of(&calendar.dated_event(event), &addresses));
         let first =
@@ -144,7 +148,7 @@ impl FeedReader<'_> {
         let numbers = after.saturating_add(1)..=latest;
         let events = self.look_up(move |cell| cell.payment_events(numbers, false, BATCH)).await?;
         let reached = events.last().map_or(latest, |(sequence, _)| *sequence);
-        let calendar = self.consensus.state().read(|state| state.calendar().clone());
+        let calendar = self.consensus.state().read(|state| state.cluster.calendar().clone());
         let notifications = events.into_iter().map(|(sequence, payment)| Notification {
             sequence,
             time_ms: calendar.date(payment_event_time(sequence, &payment)),

@@ -3,8 +3,8 @@
 
 use crate::paid_offers;
 use crate::payout_causes::{payee, remedy};
+use mux_raft::machine::applications::offers::OfferPayment;
 use mux_raft::machine::model::{Event, EventKind, InvoiceState};
-use mux_raft::machine::offers::OfferPayment;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment, PaymentEnd};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, SetId};
 use serde::Serialize;
@@ -263,6 +263,7 @@ mod tests {
     #[test]
     fn the_start_message_of_an_outgoing_payment_is_unchanged_after_the_payment_succeeds() {
         let started = OutgoingPayment {
+            partial_msat: None,
             hash: PaymentHash([0xab; 32]),
             id: AttemptTag([1; 16]),
             index: 7,

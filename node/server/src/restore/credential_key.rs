@@ -8,7 +8,7 @@ use muxd_replica::credentials::KEY_FILE;
 impl JournalSources<'_> {
     /// Fails if the state has come to a key that the files lack.
     pub(super) fn require_credential_key(&self, state: &State) -> Result<(), RestoreError> {
-        let number = state.credential_key().number;
+        let number = state.cluster.credential_key().number;
         if self.keyring.as_ref().map_or(number == 0, |keyring| keyring.at(state).is_ok()) {
             return Ok(());
         }
@@ -22,7 +22,7 @@ impl JournalSources<'_> {
     /// have forged them.
     pub(super) fn adopt_credential_key(&self, state: &mut State) {
         if let Some(file) = self.keyring.as_ref().and_then(|keyring| keyring.newest_file()) {
-            state.advance_credential_key(file.phase());
+            state.cluster.advance_credential_key(file.phase());
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
-use mux_raft::machine::receipt::RecordOrigin;
+use mux_raft::machine::restore::history::RecordOrigin;
 use mux_raft::types::LogTimeMs;
 
 /// What the records of one front node show about the generations that wrote them.

@@ -6,8 +6,8 @@ use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, SealedRecord, UpdateJ
 use mux_raft::archive::Archive;
 use mux_raft::backup::{RecoveredBooks, RestoreError};
 use mux_raft::machine::State;
-use mux_raft::machine::receipt::JournalRecord;
-use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::machine::restore::RestoreGap;
+use mux_raft::machine::restore::receipt::JournalRecord;
 use mux_raft::types::{LogTimeMs, NodePubkey};
 use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, LndNet, Outage, VerifiedNodes};
 use muxd_lightning::keys::ClusterKeys;
@@ -169,7 +169,7 @@ impl JournalSources<'_> {
                 backup: (backup, archive),
                 known: KnownHtlcs::in_memory(backup, front.node),
                 period,
-                offset_ms: backup.calendar().offset_ms(),
+                offset_ms: backup.cluster.calendar().offset_ms(),
                 gaps: Vec::new(),
                 unreadable: None,
                 generations: GenerationsSeen::new(backup.origin()),
@@ -280,7 +280,7 @@ impl NodeReader<'_> {
         }
         let (state, archive) = self.backup;
         self.known
-            .add_archived(archive, state.archive_tip(), self.period.0)
+            .add_archived(archive, state.books.archive_tip(), self.period.0)
             .map_err(|error| RestoreError::Storage(error.to_string()))?;
         let Ok(attached) = self.sources.dialer(self.front, endpoint).attach().await else { return Ok(false) };
         let Some(unexplained) = self.known.explain_node(&attached.client).await else { return Ok(false) };

@@ -162,7 +162,7 @@ impl JournalSources<'_> {
     /// Returns whether the state has everything that went through a proxy: the end of its copy, which has no open gap.
     pub(super) fn has_all_of(&self, state: &State, copy: &JournalStatus) -> bool {
         let is_reached =
-            |(generation, index)| generation == state.generation() && index <= state.applied().index;
+            |(generation, index)| generation == state.restore.generation() && index <= state.applied().index;
         log_position(copy, self.keys.journal()).is_some_and(is_reached)
             && copy.gaps.iter().all(|gap| gap.covered_after_ms > 0)
     }

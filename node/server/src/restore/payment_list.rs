@@ -1,7 +1,7 @@
 //! Lists the payments that a restore recovered.
 
 use mux_raft::backup::RecoveryReport;
-use mux_raft::machine::clock::Calendar;
+use mux_raft::machine::cluster::clock::Calendar;
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use muxd_common::time::format_ms;
 use std::fs::File;

@@ -4,7 +4,7 @@ use super::journals::UNREACHABLE;
 use super::{Recovered, RestoreRequest};
 use mux_raft::backup::RestoreSummary;
 use mux_raft::machine::State;
-use mux_raft::machine::credential_key::KeyPhase;
+use mux_raft::machine::cluster::credential_key::KeyPhase;
 use mux_raft::machine::level::{FLOOR, version_of};
 use mux_raft::types::PaymentHash;
 use muxd_common::input::shown::line;
@@ -63,7 +63,8 @@ impl Report<'_> {
                 config.cluster.name
             ),
         };
-        let open = match (self.state.has_voided_earlier_invoices(), self.state.restore_gaps()) {
+        let open = match (self.state.restore.has_voided_earlier_invoices(), self.state.restore.restore_gaps())
+        {
             (true, _) => format!(
                 "Cancelled invoices that were open: {}, each with a cancel event. No earlier invoice accepts a new payment, \
                  including stateless and Lightning address invoices.",
@@ -81,7 +82,7 @@ impl Report<'_> {
         let Recovered { replayed: (end, _), last_copied, incomplete, has_later_generation, .. } =
             self.recovered;
         let entries = end.index.saturating_sub(self.summary.backup.header.at.index);
-        let date = format_ms(self.state.calendar().date(end.time_ms));
+        let date = format_ms(self.state.cluster.calendar().date(end.time_ms));
         let mut text =
             format!("Replayed {entries} entries of the Raft log. Everything until {date} is restored.\n");
         let is_running = self.recovered.used_by_running_cluster.is_some();
@@ -104,7 +105,7 @@ impl Report<'_> {
             }
             None => return text,
         };
-        let revoked = self.state.root_keys().iter().filter(|(_, key)| key.revoked);
+        let revoked = self.state.applications.root_keys().iter().filter(|(_, key)| key.revoked);
         let revoked: Vec<String> = revoked.map(|(id, _)| id.to_string()).collect();
         text += &format!(
             "\nWARNING: later changes may be missing, except for received payments: {cause}. Invoices that were stored later \
@@ -118,7 +119,7 @@ impl Report<'_> {
     /// Lists the signed records, because an older backup brings back older ones.
     fn privileges(&self) -> String {
         let Effective { fronts, webhook_networks, rejected, .. } = self.definition;
-        let joins = &self.state.definition().joins;
+        let joins = &self.state.cluster.definition().joins;
         let payers = self.definition.sending_nodes().filter(|node| joins.contains_key(node));
         let payers = payers.filter_map(|node| fronts.get(&node)).map(|front| {
             let addresses: Vec<_> = front.endpoints.iter().map(|one| one.address.as_str()).collect();
@@ -165,7 +166,7 @@ impl Report<'_> {
     }
 
     fn credential_key(&self) -> String {
-        let KeyPhase { number, overlaps, .. } = self.state.credential_key();
+        let KeyPhase { number, overlaps, .. } = self.state.cluster.credential_key();
         // This is no error, because stopping the replay is the only way to restore a cluster whose key is lost.
         if self.recovered.newest_key > number {
             return format!(
@@ -197,7 +198,7 @@ impl Report<'_> {
             replicas.iter().map(|(path, _)| format!("     muxd run --config {}\n", path.display())).collect();
         let mut steps = vec![format!(
             "{}Start {} with muxd {version} or later:\n{}",
-            if self.state.restore_gaps().is_empty() { "" } else { "Read the gaps below. " },
+            if self.state.restore.restore_gaps().is_empty() { "" } else { "Read the gaps below. " },
             if replicas.len() == 1 { "the replica" } else { "each replica on its machine" },
             runs.concat()
         )];
@@ -235,7 +236,7 @@ impl Report<'_> {
     /// Returns what the operator must know about outgoing payments, and the flags for `muxcli restore finish`.
     fn reconciliation(&self) -> (String, &'static str) {
         let definition = self.definition;
-        if !self.state.has_used_sending() && definition.possible_payers().is_empty() {
+        if !self.state.sending.has_used_sending() && definition.possible_payers().is_empty() {
             return (String::new(), "");
         }
         if definition.reconciles_by_itself(self.state) {
@@ -260,7 +261,11 @@ impl Report<'_> {
 
 /// Describes the invoices that need the operator's attention.
 fn findings(Recovered { payments: report, unexplained, .. }: &Recovered, state: &State) -> String {
-    let holds = state.accepted_sets().filter(|invoice| invoice.needs_preimage()).map(|invoice| &invoice.hash);
+    let holds = state
+        .receiving
+        .accepted_sets()
+        .filter(|invoice| invoice.needs_preimage())
+        .map(|invoice| &invoice.hash);
     [
         section(
             "Payments that will be announced again",
@@ -277,7 +282,7 @@ fn findings(Recovered { payments: report, unexplained, .. }: &Recovered, state: 
             "Hold invoices that may be announced as ACCEPTED again",
             "No journal has their acceptance, but their applications may have seen it. Before you start the replica, \
              check that they will not pay out twice, and that they will settle or cancel again.",
-            state.holds_awaiting_replay(),
+            state.sets().holds_awaiting_replay(),
         ),
         section(
             "Payments that arrived while a proxy was down",
@@ -319,7 +324,7 @@ fn unconfirmed(aliases: &[String]) -> String {
 
 /// Separates a proxy that only this machine cannot reach from a real gap.
 fn unreachable(state: &State) -> String {
-    let gaps = state.restore_gaps().iter().filter(|gap| gap.cause.starts_with(UNREACHABLE));
+    let gaps = state.restore.restore_gaps().iter().filter(|gap| gap.cause.starts_with(UNREACHABLE));
     let aliases: Vec<_> = gaps.map(|gap| gap.alias.as_str()).collect();
     if aliases.is_empty() {
         return String::new();
@@ -333,13 +338,16 @@ fn unreachable(state: &State) -> String {
 }
 
 fn gaps(state: &State) -> String {
-    if state.restore_gaps().is_empty() {
+    if state.restore.restore_gaps().is_empty() {
         return "\nThe journals have no gaps: every payment since the backup is back, and cannot be paid again.\n".into();
     }
     let lines: Vec<_> = state
+        .restore
         .restore_gaps()
         .iter()
-        .map(|gap| format!("  GAP {}\n", muxd_api::handlers::describe_gap(&state.calendar().dated_gap(gap))))
+        .map(|gap| {
+            format!("  GAP {}\n", muxd_api::handlers::describe_gap(&state.cluster.calendar().dated_gap(gap)))
+        })
         .collect();
     format!(
         "\nWARNING: payments in the following periods may be missing, and hold invoices may be announced as ACCEPTED again. \

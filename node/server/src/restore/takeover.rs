@@ -5,7 +5,7 @@ use futures::future::join_all;
 use mux_proto::mux::proxy::v1::fence_status::Verdict;
 use mux_proto::mux::proxy::v1::{CheckFenceRequest, FenceStatus};
 use mux_raft::machine::State;
-use mux_raft::machine::recovery::FenceToken;
+use mux_raft::machine::restore::FenceToken;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_front_node::{Generation, LndClient};
 use parking_lot::Mutex;
@@ -63,7 +63,7 @@ impl JournalSources<'_> {
     /// Chooses the new generation, with the random `id`. Fences all reachable proxies, or none if any sees a quorum.
     pub(super) async fn take_over(&self, state: &State, id: u64, is_dry_run: bool) -> Fences {
         let seed = self.keys.journal().fingerprint();
-        let generation = Arc::new(Mutex::new(Generation { seed, token: state.fence_token() }));
+        let generation = Arc::new(Mutex::new(Generation { seed, token: state.restore.fence_token() }));
         let fronts = self.fronts(state);
         let endpoints = fronts.values().flat_map(|front| front.endpoints.iter().map(move |one| (front, one)));
         let connections = endpoints.map(|(front, endpoint)| {
@@ -81,7 +81,7 @@ impl JournalSources<'_> {
             })
         });
         let (proxies, counters): (Vec<_>, Vec<_>) = join_all(connections).await.into_iter().flatten().unzip();
-        let (own, newest) = (state.fence_token().counter, counters.into_iter().max().unwrap_or(0));
+        let (own, newest) = (state.restore.fence_token().counter, counters.into_iter().max().unwrap_or(0));
         let token = FenceToken { counter: own.max(newest).saturating_add(1), id };
         generation.lock().token = token;
 

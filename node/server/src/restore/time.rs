@@ -5,7 +5,7 @@ use super::JournalSources;
 use futures::future::join_all;
 use mux_raft::clock::{Clock, OutsideTime};
 use mux_raft::machine::State;
-use mux_raft::machine::clock::SMALL_ERROR_MS;
+use mux_raft::machine::cluster::clock::SMALL_ERROR_MS;
 use muxd_common::time::format_ms;
 use muxd_front_node::{Dialer, VerifiedNodes};
 use muxd_replica::clocks::read_clock;
@@ -53,7 +53,7 @@ impl<'a> RestoreClock<'a> {
 
     /// Returns the present as a log time of this state.
     pub(super) fn now_ms(&self, state: &State) -> u64 {
-        self.date_ms().saturating_add(state.calendar().offset_ms())
+        self.date_ms().saturating_add(state.cluster.calendar().offset_ms())
     }
 
     /// Corrects the dates of new records if the restored state is from the future. Returns the text for the operator.

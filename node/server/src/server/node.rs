@@ -444,7 +444,8 @@ async fn update_gauges_and_health(
         offers.tick();
         let raft = consensus.status().borrow().clone();
         zone_gauge.record(&raft, cell.read(|state| zones.of_members(&raft, state)));
-        let undetermined = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));
+        let undetermined =
+            cell.read(|state| state.restore.restored().map_or(0, |restored| restored.in_doubt.len()));
         readiness.set_in_doubt(u64::try_from(undetermined).unwrap_or(u64::MAX));
         readiness.set_lost_files(consensus.lost_files().is_some());
         readiness.set_log_stalled(consensus.is_log_stalled());

@@ -40,8 +40,10 @@ fn archive_much(server: &Server) {
 async fn a_backup_aborts_with_advice_to_retry_if_the_archive_is_pruned_meanwhile() {
     let server = Server::start().await;
     archive_much(&server);
-    let (archive, tip) =
-        (server.consensus.state().archive(), server.consensus.state().read(|state| *state.archive_tip()));
+    let (archive, tip) = (
+        server.consensus.state().archive(),
+        server.consensus.state().read(|state| *state.books.archive_tip()),
+    );
     assert_eq!(tip.next, 2 * u64::from(RECORDS), "one of its rest, one of its end");
     let mut pieces =
         server.cluster().await.save_backup(SaveBackupRequest::default()).await.unwrap().into_inner();

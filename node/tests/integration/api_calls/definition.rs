@@ -49,7 +49,7 @@ async fn an_invalid_or_overridden_definition_change_is_refused_as_a_whole() {
     ] {
         assert_eq!(definition.update_definition(request).await.unwrap_err().code(), code);
     }
-    assert_eq!(server.consensus.state().read(|state| state.definition().revision), 0);
+    assert_eq!(server.consensus.state().read(|state| state.cluster.definition().revision), 0);
     let changed = definition.update_definition(zoned(1, " a ")).await.unwrap().into_inner();
     assert_eq!(changed.zones, [ReplicaZone { replica_id: 1, zone: "a".into() }]);
     assert_eq!(changed.configured_keys, ["lnurl.domain", "webhooks.allow"]);

@@ -11,7 +11,7 @@ async fn a_call_in_flight_at_shutdown_fails_with_outcome_unknown() {
     server.consensus.set_weather(SimulatedOutcome::AnswerLate);
     let mut client = server.invoices().await;
     let waiting = tokio::spawn(async move { client.add_invoice(AddInvoiceRequest::default()).await });
-    server.wait_for(|state| state.resting_count() > 0).await;
+    server.wait_for(|state| state.books.resting_count() > 0).await;
     server.streams.cancel();
     soon(server.api.stop()).await;
     let error = soon(waiting).await.unwrap().unwrap_err();

@@ -60,10 +60,10 @@ async fn add_invoice_without_a_key_retries_after_a_lost_raft_reply_and_adds_one_
     server.consensus.set_weather(SimulatedOutcome::AnswerLost);
     let mut client = server.invoices().await;
     let waiting = tokio::spawn(async move { client.add_invoice(AddInvoiceRequest::default()).await });
-    server.wait_for(|state| state.resting_count() > 0).await;
+    server.wait_for(|state| state.books.resting_count() > 0).await;
     server.consensus.set_weather(SimulatedOutcome::Fair);
     let made = soon(waiting).await.unwrap().unwrap().into_inner();
-    let added = server.consensus.state().read(|state| state.resting_count());
+    let added = server.consensus.state().read(|state| state.books.resting_count());
     assert_eq!((made.add_index, added), (1, 1), "once, although proposed more than once");
 }
 

@@ -31,7 +31,9 @@ async fn accepted_payments_are_settled_and_canceled_at_every_level() {
         invoices.cancel_invoice(cancel).await.unwrap();
         let settle = SettleInvoiceRequest { hash: settled.0.to_vec().into(), ..Default::default() };
         let (response, ()) = tokio::join!(invoices.settle_invoice(settle), async {
-            server.wait_for(|state| state.invoice(&settled).unwrap().state == Stored::Settling).await;
+            server
+                .wait_for(|state| state.receiving.invoice(&settled).unwrap().state == Stored::Settling)
+                .await;
             server.finish(1, 1, FinalOutcome::Settled);
         });
         response.unwrap();

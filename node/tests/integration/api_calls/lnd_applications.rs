@@ -10,8 +10,8 @@ use mux_proto::lnrpc::{Invoice, InvoiceHtlcState, InvoiceSubscription, ListInvoi
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::{FinalOutcome, NewInvoice};
+use mux_raft::machine::model::parts::CustomRecords;
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use tonic::{Code, Request, Status, Streaming};
 use tower::ServiceExt as _;

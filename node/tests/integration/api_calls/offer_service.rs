@@ -6,7 +6,7 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use mux_proto::mux::proxy::v1 as proxy;
 use mux_proto::mux::v1::offer_service_client::OfferServiceClient;
 use mux_proto::mux::v1::*;
-use mux_raft::machine::offers::{OfferId, OfferPayment};
+use mux_raft::machine::applications::offers::{OfferId, OfferPayment};
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed, Network};
 use muxd_offers::offer::{self, OfferSpec};

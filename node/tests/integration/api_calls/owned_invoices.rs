@@ -116,7 +116,7 @@ async fn archive_events(server: &Server) {
         })));
         assert!(matches!(reply, Reply::InvoiceAdded { .. }), "{reply:?}");
     }
-    server.wait_for(|state| state.first_event_in_memory() > 1).await;
+    server.wait_for(|state| state.receiving.first_event_in_memory() > 1).await;
 }
 
 #[tokio::test]

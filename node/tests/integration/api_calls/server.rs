@@ -293,10 +293,9 @@ impl Server {
 
     /// Stores an invoice for 1,000 msat as version 0.10.0 did, with an idempotency key and any description, which comes first.
     pub(crate) fn add_as_0_10_0(&self, description: &str, key: &str) -> invoice::IssuedInvoice {
-        let (node, policy) = self
-            .consensus
-            .state()
-            .read(|state| state.front_nodes().map(|front| (front.node, front.policy)).next().unwrap());
+        let (node, policy) = self.consensus.state().read(|state| {
+            state.cluster.front_nodes().map(|front| (front.node, front.policy)).next().unwrap()
+        });
         let spec = invoice::InvoiceSpec {
             hash: invoice::InvoiceHash::Stored,
             amount_msat: Msat(1_000),

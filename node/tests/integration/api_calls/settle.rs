@@ -41,7 +41,7 @@ pub(crate) async fn intent_is_kept(server: &Server, hash: &[u8]) {
     let hash = PaymentHash::try_from(hash).unwrap();
     server
         .wait_for(|state| {
-            let set = state.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
+            let set = state.receiving.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
             set.is_some_and(|set| set.settle_intent)
         })
         .await;

@@ -61,7 +61,7 @@ async fn the_check_waits_for_dead_letters_but_not_for_events_that_webhooks_do_no
     disable(&server, &[1]);
     assert_unfinished(&server, &["open-invoices", "webhook-events"]).await;
 
-    let sequence = server.consensus.state().read(State::event_sequence);
+    let sequence = server.consensus.state().read(|state| state.receiving.event_sequence());
     let hash = PaymentHash::try_from(&invoice.hash[..]).unwrap();
     let dead = vec![DeadLetter { sequence, hash, attempts: 1, error: "HTTP 500".into(), time_ms: 0 }];
     server.run(Command::NoteDeliveries { id: WEBHOOK, told: DeliveryCursor::all_until(sequence), dead });
@@ -69,7 +69,7 @@ async fn the_check_waits_for_dead_letters_but_not_for_events_that_webhooks_do_no
 
     server.run(Command::RemoveDeadLetter { id: WEBHOOK, sequence });
     server.deliver(1, 1, &invoice.payment_request, 500, 1_000);
-    assert!(server.consensus.state().read(State::event_sequence) > sequence);
+    assert!(server.consensus.state().read(|state| state.receiving.event_sequence()) > sequence);
     assert_unfinished(&server, &["open-invoices", "unresolved-htlcs"]).await;
 }
 

@@ -8,9 +8,9 @@ use lightning_invoice::Bolt11Invoice;
 use mux_proto::lnrpc;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddWebhookRequest, ListInvoicesRequest, RedeliverEventRequest};
 use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::applications::offers::{OfferId, OfferPayment, OfferRecord};
 use mux_raft::machine::command::FinalOutcome;
-use mux_raft::machine::offers::{OfferId, OfferPayment, OfferRecord};
-use mux_raft::machine::parts::CustomRecords;
+use mux_raft::machine::model::parts::PayerNotes;
 use mux_raft::machine::{Command, Reply};
 use mux_raft::types::{Msat, NodePubkey};
 use serde_json::{Value, json};
@@ -42,8 +42,8 @@ async fn start(part_msat: u64, outcome: FinalOutcome) -> (Server, Bytes) {
     let payment =
         OfferPayment { offer: OFFER, quantity: Some(3), payer_key: NodePubkey([2; 33]), note: NOTE.into() };
     let parts = vec![server.part(1, &made.payment_request, part_msat, 3_000)];
-    let records = vec![CustomRecords(vec![payment.to_record()])];
-    server.run(Command::OfferHtlcsWithRecords { node: front_node(1), session: 1, offers: parts, records });
+    let notes = vec![PayerNotes { offer_payment: Some(payment), ..PayerNotes::default() }];
+    server.run(Command::for_htlcs(front_node(1), 1, parts, notes));
     server.finish(1, 1, outcome);
     (server, made.hash)
 }

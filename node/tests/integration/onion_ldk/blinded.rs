@@ -11,9 +11,9 @@ use lightning::ln::types::ChannelId;
 use lightning::routing::router::{BlindedTail, Path};
 use lightning::sign::KeysManager;
 use lightning::types::payment as ldk;
+use mux_raft::machine::applications::offers::{OfferId, OfferPayment};
+use mux_raft::machine::model::parts::PayerNotes;
 use mux_raft::machine::model::{DetailsCause, FailReason, FrontNodePolicy, InvoiceKind, TemporaryCause};
-use mux_raft::machine::offers::{OfferId, OfferPayment};
-use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_lightning::blinding::{BlindedInvoice, Unblinder};
 use muxd_lightning::htlc::{Failure, FrontNodeCode};
@@ -162,7 +162,7 @@ impl Fixture {
         request
     }
 
-    fn screen(&self, request: &HtlcRequest) -> (Screened, CustomRecords) {
+    fn screen(&self, request: &HtlcRequest) -> (Screened, PayerNotes) {
         screener().screen_with_records(request, &ScreenContext { policy: self.front, height: Some(HEIGHT) })
     }
 
@@ -194,7 +194,7 @@ fn ldk_pays_and_forwards_over_paths_with_any_fees() {
         for (request, is_on_chain) in [(on_chain(&request), true), (request, false)] {
             let (screened, records) = fixture.screen(&request);
             let Screened::Offer(htlc) = screened else { panic!("round {round}: {screened:?}") };
-            assert_eq!(records.0, [details().to_record()]);
+            assert_eq!(records, PayerNotes { offer_payment: Some(details()), ..PayerNotes::default() });
             assert_eq!((htlc.terms.kind, htlc.terms.amount_msat), (InvoiceKind::Stateless, amount));
             assert_eq!(
                 (htlc.total_msat, htlc.outgoing_expiry, htlc.on_chain),

@@ -2,33 +2,34 @@
 //!
 //! These enums are the format of the Raft log. Postcard encodes them by position, so never change an existing variant
 //! or field. A new operation is a new variant at the end, and new data for an existing one goes into its
-//! [extension](super::extension). A replica that reads an unknown variant stops, so that it cannot diverge.
+//! [`CommandExtension`]. A replica that reads an unknown variant stops, so that it cannot diverge.
 
-use super::applications::ApplicationCommand;
-use super::clock::ClockCommand;
-use super::definition::DefinitionCommand;
-use super::delivery_cursor::DeliveryCursor;
-use super::disk_space::DiskSpaceCommand;
-use super::extension::ExtendedCommand;
-use super::firewall::FirewallChange;
-use super::internal::InternalCommand;
-use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
-use super::parts::CustomRecords;
-use super::recovery::RecoveryCommand;
+mod extension;
+mod levels;
+
+pub use super::cluster::{ACCESS_BYTES_MAX, ChainTip};
+pub use super::level::COMMAND_FORMAT;
+pub use super::model::RequestId;
+pub use super::receiving::{
+    CancelScope, FINALS_PER_ENTRY_MAX, FinalOutcome, HTLCS_PER_ENTRY_MAX, HtlcFinal, NewInvoice, ProposedHtlc,
+};
+pub use extension::{CommandExtension, ExtendedCommand};
+
+use super::applications::{ApplicationCommand, DeadLetter, DeliveryCursor};
+use super::books::disk_space::DiskSpaceCommand;
+use super::cluster::FirewallChange;
+use super::cluster::clock::ClockCommand;
+use super::cluster::definition::DefinitionCommand;
+use super::model::parts::CustomRecords;
+use super::model::{FrontNodeAccess, FrontNodePolicy, LogPosition, Settings};
+use super::receiving::internal::InternalCommand;
+use super::restore::RecoveryCommand;
 use super::sending::SendingCommand;
-use super::state::LogPosition;
-use super::webhooks::DeadLetter;
 use crate::types::{
-    BlockHeight, CircuitKey, LogTimeMs, Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId,
-    SessionId, SetId, StoreId,
+    CircuitKey, LogTimeMs, NodePubkey, PaymentHash, Preimage, ReplicaId, SessionId, SetId, StoreId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt;
-
-/// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
-/// replica.
-pub const COMMAND_FORMAT: u16 = 15;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,10 +44,6 @@ pub struct Envelope {
     /// The command to execute.
     pub command: Command,
 }
-
-/// Identifies one client request across its retries. The id is random, or derived from the client's idempotency key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct RequestId(pub [u8; 16]);
 
 /// An operation on the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -343,130 +340,60 @@ pub enum Command {
     Internal(Box<InternalCommand>),
 }
 
-/// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB
-/// limit.
-pub const ACCESS_BYTES_MAX: usize = 6_000;
+impl Command {
+    /// Returns the hash of the invoice that a client's command adds or changes.
+    #[must_use]
+    pub fn invoice_hash(&self) -> Option<PaymentHash> {
+        match self.base() {
+            Self::AddInvoice(new) | Self::AddInvoiceWithPreimage(new, _) => Some(new.hash),
+            Self::SettleInvoice { hash, .. }
+            | Self::CancelInvoice { hash, .. }
+            | Self::DeleteInvoice { hash } => Some(*hash),
+            _ => None,
+        }
+    }
 
-/// The maximum number of intercepted HTLCs in one entry. Keeps an entry below the log store's 7 KB limit.
-pub const HTLCS_PER_ENTRY_MAX: usize = 16;
+    /// Returns the HTLCs that the command proposes.
+    #[must_use]
+    pub fn htlcs(&self) -> &[ProposedHtlc] {
+        match self.base() {
+            Self::OfferHtlcs { offers: htlcs, .. } | Self::OfferHtlcsWithRecords { offers: htlcs, .. } => {
+                htlcs.as_slice()
+            }
+            _ => &[],
+        }
+    }
 
-/// The maximum number of final resolutions in one entry.
-pub const FINALS_PER_ENTRY_MAX: usize = 64;
-
-/// What [`Command::CancelInvoice`] cancels.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CancelScope {
-    /// The invoice itself, with any undecided set.
-    Invoice,
-    /// The undecided set with this id, or any undecided set if `None`. The invoice stays payable.
-    Set(Option<SetId>),
-    /// A stateless invoice that has received no HTLC yet. A tombstone (a CANCELED placeholder record) blocks payments
-    /// until the invoice expires. If an HTLC has created the invoice in the meantime, this acts like
-    /// [`CancelScope::Invoice`].
-    Unseen {
-        /// The terms decoded from the invoice's payment secret.
-        terms: InvoiceTerms,
-        /// The invoice's payment secret.
-        secret: PaymentSecret,
-    },
+    /// Returns the operation on applications that this command is, if any.
+    #[must_use]
+    pub fn of_application(&self) -> Option<&ApplicationCommand> {
+        if let Self::Application(command) = self.base() { Some(command) } else { None }
+    }
 }
 
-/// A front node's chain tip.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChainTip {
-    /// The block height.
-    pub height: BlockHeight,
-    /// The block hash.
-    pub hash: [u8; 32],
-    /// LND's `synced_to_chain`.
-    pub synced: bool,
+impl From<DefinitionCommand> for Command {
+    fn from(command: DefinitionCommand) -> Self {
+        Self::Definition(Box::new(command))
+    }
 }
 
-/// An intercepted HTLC for the virtual node. The proposing replica has decrypted its onion and validated it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProposedHtlc {
-    /// Incoming channel at the front node.
-    pub chan_id: u64,
-    /// Index of the HTLC in that channel.
-    pub htlc_id: u64,
-    /// The payment hash.
-    pub hash: PaymentHash,
-    /// The payment secret from the onion, decrypted and authenticated by the proposing replica.
-    pub secret: PaymentSecret,
-    /// The invoice terms decoded from the payment secret.
-    pub terms: InvoiceTerms,
-    /// The total amount of the payment, from the onion.
-    pub total_msat: Msat,
-    /// The amount that counts towards the invoice.
-    pub outgoing_amount_msat: Msat,
-    /// The amount of the incoming HTLC. The proposing replica checked that it covers the outgoing amount and the hop's
-    /// fee.
-    pub incoming_amount_msat: Msat,
-    /// The CLTV expiry that the payer's onion specifies for the last hop.
-    pub outgoing_expiry: BlockHeight,
-    /// The CLTV expiry of the incoming HTLC.
-    pub incoming_expiry: BlockHeight,
-    /// The height at which LND fails the HTLC on its own: `incoming_expiry - 19`, or `>= incoming_expiry` on chain.
-    pub auto_fail_height: u32,
-    /// Whether the HTLC is on chain, that is `auto_fail_height >= incoming_expiry`.
-    pub on_chain: bool,
+impl From<InternalCommand> for Command {
+    fn from(command: InternalCommand) -> Self {
+        Self::Internal(Box::new(command))
+    }
 }
 
-/// The final resolution of an HTLC, as reported by LND.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HtlcFinal {
-    /// Incoming channel.
-    pub chan_id: u64,
-    /// Index of the HTLC in that channel.
-    pub htlc_id: u64,
-    /// Whether the HTLC was settled or failed, according to LND.
-    pub outcome: FinalOutcome,
-}
-
-/// The outcome that LND reports for an HTLC.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FinalOutcome {
-    /// The HTLC is final and settled, according to `final_htlc_event` or `LookupHtlcResolution`. The funds were
-    /// received.
-    Settled,
-    /// The HTLC is final and was not settled.
-    Failed,
-    /// LND failed the HTLC on its own (auto-fail or peer flap). The failure is not final yet, but the cluster can no
-    /// longer resolve the HTLC.
-    FailedByLnd,
-    /// The HTLC was resolved, but LND has no record of the outcome.
-    Unconfirmed,
-}
-
-/// An invoice to store.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewInvoice {
-    /// The payment hash.
-    pub hash: PaymentHash,
-    /// The payment secret.
-    pub secret: PaymentSecret,
-    /// The invoice terms encoded in the payment secret.
-    pub terms: InvoiceTerms,
-    /// The BOLT 11 payment request.
-    pub payment_request: String,
-    /// The description text, which may be empty.
-    pub description: String,
-    /// The description hash, used instead of a description text.
-    pub description_hash: Option<[u8; 32]>,
-}
-
-impl fmt::Debug for NewInvoice {
-    /// Omits the payment request, which contains the payment secret.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = f.debug_struct("NewInvoice");
-        text.field("hash", &self.hash).field("terms", &self.terms).finish_non_exhaustive()
+impl From<ApplicationCommand> for Command {
+    fn from(command: ApplicationCommand) -> Self {
+        Self::Application(Box::new(command))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::model::InvoiceKind;
     use super::*;
+    use crate::machine::model::{InvoiceKind, InvoiceTerms};
+    use crate::types::{Msat, PaymentSecret};
 
     #[test]
     fn a_payment_request_does_not_print() {

@@ -1,12 +1,26 @@
-//! The records that make up the state. Links and the API read them, and only `apply` changes them.
+//! The records that more than one topic reads. Links and the API read them too, and only `apply` changes them.
 
+pub mod archive;
 mod event;
 mod front_node;
+pub(crate) mod ledger_row;
+mod offer_payment;
+pub mod parts;
+pub(crate) mod payment;
+mod position;
+pub mod reply;
+mod shared;
+mod step;
 
 pub use event::{Event, EventKind};
 pub use front_node::{
     FrontNode, FrontNodeAccess, FrontNodeEndpoint, FrontNodeExtra, FrontNodeMode, Session, Tip,
 };
+pub use offer_payment::{NOTE_BYTES_MAX, OfferPayment};
+pub(crate) use position::Now;
+pub use position::{LogPosition, RequestId};
+pub(crate) use shared::CopyOnWrite;
+pub(crate) use step::{LoadedRecords, PendingRecord, Step};
 
 use crate::mutant::{Mutant, planted};
 use crate::types::{
@@ -16,6 +30,7 @@ use crate::types::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 
 /// The number of blocks before `incoming_expiry` from which LND fails a replayed HTLC on its own
 /// (`lncfg.DefaultCltvInterceptDelta`). This is the effective deadline for settling.
@@ -164,7 +179,7 @@ impl InvoiceState {
 }
 
 /// An invoice.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Invoice {
     /// The payment hash, which identifies the invoice.
     pub hash: PaymentHash,
@@ -175,8 +190,10 @@ pub struct Invoice {
     pub terms: InvoiceTerms,
     /// The lifecycle state.
     pub state: InvoiceState,
-    /// The BOLT 11 payment request, unless the invoice is stateless. See [`Self::bolt11`] and [`Self::offer_payment`].
+    /// The BOLT 11 payment request, which is empty for a stateless invoice.
     pub payment_request: String,
+    /// What the payer asked for, if this stateless invoice is for an offer.
+    pub offer_payment: Option<Box<OfferPayment>>,
     /// The description text, which may be empty.
     pub description: String,
     /// The description hash, used instead of a description text.
@@ -216,6 +233,17 @@ impl Invoice {
     #[must_use]
     pub fn needs_preimage(&self) -> bool {
         self.terms.kind == InvoiceKind::Hold && self.preimage.is_none()
+    }
+
+    /// Returns whether an internal payment has paid the invoice, or is held for it.
+    #[must_use]
+    pub fn is_paid_internally(&self) -> bool {
+        self.set.iter().flat_map(|set| &set.parts).any(|key| key.node.is_internal())
+    }
+
+    /// Returns whether two versions of an invoice have a part in common.
+    pub fn is_same_payment(&self, other: &Self) -> bool {
+        self.set.as_ref().zip(other.set.as_ref()).is_some_and(|(one, two)| !one.parts.is_disjoint(&two.parts))
     }
 }
 
@@ -397,4 +425,35 @@ impl Htlc {
         }
         self.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA).saturating_sub(margin_blocks)
     }
+}
+
+impl InvoiceTerms {
+    /// The bit of `key_epoch` that is set if an application owns the invoice.
+    pub const OWNED: u8 = 0x80;
+    /// The bytes of an owned invoice's payment secret that hold the owner's id, unencrypted and big-endian.
+    pub const OWNER_BYTES: Range<usize> = 12..16;
+
+    /// Returns the owner of the invoice with these terms and this secret. The secret must have been verified.
+    #[must_use]
+    pub fn owner(&self, secret: &PaymentSecret) -> Option<ApplicationId> {
+        if self.key_epoch & Self::OWNED == 0 {
+            return None;
+        }
+        ApplicationId::new(u32::from_be_bytes(*secret.0.get(Self::OWNER_BYTES)?.first_chunk::<4>()?))
+    }
+
+    /// Returns 0, or part of the [`RestoreMark`](super::restore::RestoreMark) of a restored cluster's stateless invoice.
+    #[must_use]
+    pub fn restore_epoch(&self) -> u8 {
+        self.key_epoch & !Self::OWNED
+    }
+}
+
+/// One change of the settled-at-decision setting. The history shows in which mode an archived invoice got its index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SettleModeChange {
+    /// The last `settle_index` that was assigned before the change.
+    pub(crate) after_index: u64,
+    pub(crate) time_ms: LogTimeMs,
+    pub(crate) at_decision: bool,
 }

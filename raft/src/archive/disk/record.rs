@@ -1,6 +1,5 @@
 use super::error::StoreError;
-use crate::machine::archive::ArchiveRecord;
-use crate::machine::extension::RecordExtension;
+use crate::machine::model::archive::ArchiveRecord;
 
 /// A decoded record from the file. The stored layout is `CRC-32C: u32 LE ‖ rolling hash after the record: 32 ‖ the
 /// encoded record`. The checksum covers the record number (LE), the hash and the record.
@@ -9,7 +8,7 @@ pub(super) struct StoredRecord {
     pub(super) number: u64,
     pub(super) hash_after: [u8; 32],
     pub(super) record: ArchiveRecord,
-    pub(super) extension: RecordExtension,
+    pub(super) has_extension: bool,
 }
 
 impl StoredRecord {
@@ -17,7 +16,7 @@ impl StoredRecord {
         let (hash_after, bytes) = open(number, value)?;
         let (record, extension) =
             ArchiveRecord::decode(bytes).map_err(|error| damaged(number, &error.to_string()))?;
-        Ok(Self { number, hash_after, record, extension })
+        Ok(Self { number, hash_after, record, has_extension: !extension.is_empty() })
     }
 }
 

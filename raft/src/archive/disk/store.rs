@@ -6,7 +6,7 @@ use super::error::StoreError;
 use super::record::{self, StoredRecord};
 use crate::archive::keys::OwnedKeys;
 use crate::archive::{InvoiceOrder, RecordKeys};
-use crate::machine::archive::NewRecord;
+use crate::machine::model::archive::NewRecord;
 use crate::types::{CircuitKey, PaymentHash, Scope};
 use redb::{
     Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table,

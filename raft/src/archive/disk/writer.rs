@@ -6,7 +6,7 @@ use super::store::{ArchiveDatabase, StoreChanges};
 use crate::damage::FilePanicContext;
 use crate::fault;
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::ArchiveUnreadable;
+use crate::machine::model::archive::ArchiveUnreadable;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::path::Path;
 use std::sync::Arc;

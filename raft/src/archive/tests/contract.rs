@@ -1,8 +1,8 @@
 use super::generator::{RecordGenerator, hash, invoice, key};
 use crate::archive::{Archive, DiskArchive, InvoiceOrder, MemoryArchive};
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice};
 use crate::machine::model::InvoiceState;
+use crate::machine::model::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -24,7 +24,7 @@ pub(super) fn on_both(rule: impl Fn(&dyn Archive, RecordGenerator, &dyn Fn(u64))
     }
 }
 
-fn numbers_of(found: &[crate::machine::archive::ArchivedInvoice]) -> Vec<u64> {
+fn numbers_of(found: &[crate::machine::model::archive::ArchivedInvoice]) -> Vec<u64> {
     found.iter().map(|found| found.invoice.add_index).collect()
 }
 
@@ -110,6 +110,7 @@ fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_n
     on_both(|archive, mut maker, settle| {
         let failure = Failure { reason: FailureReason::NoRoute, detail: String::new() };
         let payment = |archived_at_ms| OutgoingPayment {
+            partial_msat: None,
             hash: hash(1),
             id: AttemptTag([1; 16]),
             index: 1,
@@ -160,7 +161,7 @@ fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_n
 
 #[test]
 fn the_parts_of_an_invoice_are_found_by_its_add_index() {
-    use crate::machine::parts::{CustomRecords, Part};
+    use crate::machine::model::parts::{CustomRecords, Part};
     on_both(|archive, mut maker, settle| {
         let parts = vec![Part {
             key: invoice(1).htlcs[0].key,

@@ -1,7 +1,7 @@
 use super::generator::{RecordGenerator, hash, invoice};
 use crate::archive::{Archive as _, ArchiveOpenError, DiskArchive};
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::{ArchiveLookup as _, ArchiveRecord};
+use crate::machine::model::archive::{ArchiveLookup as _, ArchiveRecord};
 use crate::types::{CircuitKey, NodePubkey};
 use sha2::{Digest as _, Sha256};
 use std::collections::HashMap;

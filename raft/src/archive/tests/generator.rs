@@ -1,4 +1,4 @@
-use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord, roll};
+use crate::machine::model::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord, roll};
 use crate::machine::model::{
     Event, EventKind, FinalState, Htlc, HtlcSet, Invoice, InvoiceKind, InvoiceState, InvoiceTerms, Verdict,
 };
@@ -85,6 +85,7 @@ pub(super) fn invoice(number: u64) -> ArchivedInvoice {
         id: None,
     };
     let invoice = Invoice {
+        offer_payment: None,
         hash: hash(number),
         secret: PaymentSecret([3; 32]),
         terms: InvoiceTerms {

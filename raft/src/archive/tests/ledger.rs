@@ -83,7 +83,7 @@ fn slowest_statement(payments_per_month: u64) -> Duration {
     for number in 0..12 * payments_per_month {
         run(START_MS + number * MONTH_MS / payments_per_month, payment(number));
     }
-    archive.sync(state.archive_tip().next).unwrap();
+    archive.sync(state.books.archive_tip().next).unwrap();
     drop(archive);
 
     let cell = StateCell::new(state, Arc::new(open(&dir)));

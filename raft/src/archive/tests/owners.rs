@@ -4,8 +4,8 @@ use super::contract::on_both;
 use super::generator::{RecordGenerator, event, hash, invoice};
 use crate::archive::{Archive, DiskArchive, InvoiceOrder, InvoicePage};
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::{ArchiveRecord, NewRecord, roll};
 use crate::machine::model::InvoiceTerms;
+use crate::machine::model::archive::{ArchiveRecord, NewRecord, roll};
 use crate::machine::sending::{AttemptTag, OutgoingPayment};
 use crate::types::{ApplicationId, Msat};
 use std::ops::Range;
@@ -26,6 +26,7 @@ fn owned_invoice(owner: u32, number: u64) -> ArchiveRecord {
 
 fn payment(owner: u32, index: u64) -> OutgoingPayment {
     OutgoingPayment {
+        partial_msat: None,
         hash: hash(1),
         id: AttemptTag([1; 16]),
         index,
@@ -123,7 +124,7 @@ fn a_payment_with_its_owner_in_the_extension_is_found_by_that_owner() {
         archive.append(vec![NewRecord { number: 0, bytes, hash_after, record: record.clone() }]).unwrap();
         settle(1);
         assert_eq!(archive.record(0).unwrap().0, record);
-        assert_eq!(archive.extension(0).unwrap().owner, Some(app(1)));
+        assert!(archive.has_extension(0).unwrap());
         assert_eq!(newest(archive, 0..1, InvoiceOrder::Payments), [5]);
     });
 }

@@ -29,7 +29,7 @@ impl AcknowledgedPositions {
     /// state.
     pub(crate) fn confirmed_by(&self, cell: &StateCell, replica: ReplicaId) -> Option<LogPosition> {
         let seen = self.ends.lock().get(&replica).copied();
-        seen.max(cell.read(|state| state.log_end_of(replica)))
+        seen.max(cell.read(|state| state.cluster.members.log_end_of(replica)))
     }
 
     /// Returns the acknowledged positions that are not recorded in the Raft log yet.
@@ -37,7 +37,7 @@ impl AcknowledgedPositions {
         let seen = self.ends.lock().clone();
         cell.read(|state| {
             seen.into_iter()
-                .filter(|(id, end)| state.log_end_of(*id).is_none_or(|noted| noted < *end))
+                .filter(|(id, end)| state.cluster.members.log_end_of(*id).is_none_or(|noted| noted < *end))
                 .collect()
         })
     }

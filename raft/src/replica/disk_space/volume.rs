@@ -1,7 +1,7 @@
 //! The rules that turn the measured sizes of a volume into its headroom and limits.
 
 use crate::archive::ArchiveSpace;
-use crate::machine::disk_space::{DiskStage, Headroom};
+use crate::machine::books::disk_space::{DiskStage, Headroom};
 use crate::types::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

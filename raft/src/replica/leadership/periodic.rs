@@ -96,7 +96,7 @@ async fn tick(proposer: &Proposer) {
         };
         // One tick processes everything that became due since the previous tick, unless the backlog is large.
         let is_due = last.elapsed() >= TICK_EVERY && proposer.local.cell.read(State::has_backlog);
-        let widens = proposer.local.cell.read(State::awaits_wide_margin);
+        let widens = proposer.local.cell.read(|state| state.sets().awaits_wide_margin());
         if is_behind || is_due || widens || proposer.local.time.idle_for(term, TICK_EVERY) {
             let deadline = Instant::now() + proposer.local.timing.propose;
             let attempt = proposer

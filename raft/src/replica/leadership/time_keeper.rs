@@ -1,5 +1,5 @@
 use crate::clock::{Clock, ClockAgreement, ClockComparison, LogClock, OutsideTime};
-use crate::machine::clock::{ClockCommand, SMALL_ERROR_MS};
+use crate::machine::cluster::clock::{ClockCommand, SMALL_ERROR_MS};
 use crate::machine::{Command, State};
 use crate::types::{LogTimeMs, ReplicaId};
 use parking_lot::Mutex;
@@ -35,8 +35,8 @@ impl AppliedTime {
     pub(crate) fn of(state: &State) -> Self {
         Self {
             time_ms: state.time_ms(),
-            offset_ms: state.calendar().offset_ms(),
-            has_front_nodes: state.all_front_nodes().next().is_some(),
+            offset_ms: state.cluster.calendar().offset_ms(),
+            has_front_nodes: state.cluster.all_front_nodes().next().is_some(),
         }
     }
 }

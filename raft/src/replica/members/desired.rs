@@ -21,7 +21,7 @@ impl Membership {
         &self,
         names: &BTreeMap<ReplicaId, String>,
     ) -> Result<Option<String>, ChangeOutcome> {
-        if !self.local.cell.read(|state| state.wanted() == names) {
+        if !self.local.cell.read(|state| state.cluster.members.wanted() == names) {
             self.proposer.propose(Command::WantReplicas { names: names.clone() }, None).await?;
         }
         Ok(None)
@@ -31,18 +31,19 @@ impl Membership {
     /// rejected change does not block the others. Runs on the leader.
     async fn advance_desired_members(&self) -> Result<(), ChangeOutcome> {
         let awaited: Vec<ReplicaId> = self.local.cell.read(|state| {
-            if state.wanted().is_empty() {
+            if state.cluster.members.wanted().is_empty() {
                 // No desired members are listed, so add only the replacements for replicas that lost their disks, even
                 // if the replaced replica has since been removed.
-                return state.successors().into_keys().collect();
+                return state.cluster.members.successors().into_keys().collect();
             }
-            let holders = state.wanted().keys().map(|seat| state.holder_of(*seat));
-            holders.filter(|holder| !state.retired_replicas().contains(holder)).collect()
+            let holders =
+                state.cluster.members.wanted().keys().map(|seat| state.cluster.members.holder_of(*seat));
+            holders.filter(|holder| !state.cluster.members.retired_replicas().contains(holder)).collect()
         });
         let mut outcome = Ok(());
         for id in awaited {
             let membership = self.local.metrics().membership_config;
-            let seat = self.local.cell.read(|state| state.seat_of(id));
+            let seat = self.local.cell.read(|state| state.cluster.members.seat_of(id));
             // Skip a replica that replaces a current member after a disk loss: the `slots` module adds and promotes it.
             let has_former =
                 || membership.nodes().any(|(other, _)| *other != id && self.has_seat(*other, seat));

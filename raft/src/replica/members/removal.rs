@@ -27,7 +27,7 @@ pub(crate) async fn notice_removal(membership: Arc<Membership>) {
         local.beat.next(POLL_INTERVAL).await;
         // A replica that lags behind can still receive the membership that no longer lists it.
         was_member |= local.is_member(local.id)
-            || local.cell.read(|state| state.retired_replicas().contains(&local.id));
+            || local.cell.read(|state| state.cluster.members.retired_replicas().contains(&local.id));
         if local.status.borrow().quorum || !(was_member || is_founder) {
             heard = Instant::now();
         } else if heard.elapsed() >= SILENCE {
@@ -89,7 +89,7 @@ async fn ask_about_removal(local: &LocalReplica) -> RemovalStatus {
     let last = metrics.last_log_index.unwrap_or(0);
     // From feature level 2 on, the Raft log records removals. This distinguishes a removed replica from a new one that
     // is not a member because the entry that added it was never committed.
-    let announced = local.feature_level() >= level::ARCHIVE;
+    let announced = local.feature_level() >= level::SINCE.archive;
     let here = LocalLogProgress { term: metrics.current_term, last_log_index: last, announced };
     if local.comes_back && statuses.iter().any(|(_, status)| here.confirms_replacement(status)) {
         return RemovalStatus::Replaced;

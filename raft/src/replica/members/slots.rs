@@ -6,7 +6,7 @@
 
 use super::{ChangeOutcome, Membership, PAUSE, bounded, leads_with_quorum};
 use crate::blocking::BlockingWork;
-use crate::machine::{Command, Reply, State, level};
+use crate::machine::{Command, Reply, level};
 use crate::members::MemberChange;
 use crate::replica::directory::give_id;
 use crate::replica::peer_status::{PeerStatuses, leaders_named};
@@ -87,13 +87,13 @@ impl Membership {
     /// Assigns the member slot of a dead replica to its replacement, whose data directory has the id `store`. Returns
     /// the new replica id. Runs on the leader.
     pub(crate) async fn take_seat_here(&self, seat: ReplicaId, store: StoreId) -> anyhow::Result<ReplicaId> {
-        let holder = self.local.cell.read(|state| state.holder_of(seat));
-        let former = self.local.cell.read(|state| state.store_of(holder));
+        let holder = self.local.cell.read(|state| state.cluster.members.holder_of(seat));
+        let former = self.local.cell.read(|state| state.cluster.members.store_of(holder));
         if former == Some(store) {
             return Ok(holder);
         }
         let level = self.local.feature_level();
-        if level < level::SEATS {
+        if level < level::SINCE.member_slots {
             bail!("the cluster is at feature level {level}: upgrade all replicas first");
         }
         if !leads_with_quorum(self.local.status.subscribe(), self.local.id).await || !self.knows_the_log() {
@@ -109,11 +109,11 @@ impl Membership {
         let voters: BTreeSet<ReplicaId> =
             members.iter().filter(|member| member.voter).map(|member| member.id).collect();
         let gone = members.iter().find(|member| member.id == holder);
-        let successors = self.local.cell.read(State::successors);
+        let successors = self.local.cell.read(|state| state.cluster.members.successors());
         // The slot's holder may not be a member yet: it may be an earlier replacement that lost its disk before it was
         // added.
         if gone.is_none() && !successors.contains_key(&holder) {
-            if self.local.cell.read(|state| state.wanted().contains_key(&seat)) {
+            if self.local.cell.read(|state| state.cluster.members.wanted().contains_key(&seat)) {
                 // The slot is for a desired member and has no current member, so it can be assigned immediately.
                 return self.give_seat((seat, former), store).await;
             }
@@ -156,7 +156,7 @@ impl Membership {
 
     /// Returns whether replica `id` holds or has held this member slot.
     pub(super) fn has_seat(&self, id: ReplicaId, seat: ReplicaId) -> bool {
-        self.local.cell.read(|state| state.seat_of(id)) == seat
+        self.local.cell.read(|state| state.cluster.members.seat_of(id)) == seat
     }
 
     async fn give_seat(
@@ -164,8 +164,10 @@ impl Membership {
         (seat, former): (ReplicaId, Option<StoreId>),
         store: StoreId,
     ) -> anyhow::Result<ReplicaId> {
-        let (holder, replica) =
-            self.local.cell.read(|state| (state.holder_of(seat), state.unused_replica_id()));
+        let (holder, replica) = self
+            .local
+            .cell
+            .read(|state| (state.cluster.members.holder_of(seat), state.cluster.members.unused_replica_id()));
         let command = Command::TakeSeat { seat, former, replica, store };
         match self.proposer.propose_here(&command, None, Instant::now() + self.local.timing.propose).await {
             ProposalOutcome::Committed(committed) if committed.reply == Reply::Done => {
@@ -185,7 +187,7 @@ impl Membership {
         let metrics = self.local.metrics();
         let membership = metrics.membership_config.membership();
         let is_former = |id: &ReplicaId, new: ReplicaId, seat| *id != new && self.has_seat(*id, seat);
-        for (new, seat) in self.local.cell.read(State::successors) {
+        for (new, seat) in self.local.cell.read(|state| state.cluster.members.successors()) {
             let former: BTreeSet<ReplicaId> =
                 membership.nodes().map(|(id, _)| *id).filter(|id| is_former(id, new, seat)).collect();
             let is_member = membership.get_node(&new).is_some();

@@ -33,18 +33,18 @@ fn stored(invoice: u8, htlc_id: u64) -> ProposedHtlc {
 fn a_second_payment_waits_until_the_htlc_is_withdrawn_from_the_fenced_replica() {
     let mut new = restored(false, NOW + 60_000);
     new.propose(2, stored(1, 1));
-    assert_eq!((new.state_of(1), new.state.htlcs_of(&node(2)).count()), (InvoiceState::Open, 0));
+    assert_eq!((new.state_of(1), new.state.receiving.htlcs_of(&node(2)).count()), (InvoiceState::Open, 0));
     assert_eq!(new.judge(2, stored(2, 2)), Verdict::Settle);
-    assert!(new.state.unaccepted_fenced_payments(node(1)).eq([(&hash(1), PROXY)]));
+    assert!(new.state.sets().unaccepted_fenced_payments(node(1)).eq([(&hash(1), PROXY)]));
     // A check through a direct endpoint reads no journal.
     check(&mut new, 1, 1);
     new.propose(2, stored(1, 1));
     assert_eq!(new.state_of(1), InvoiceState::Open);
-    assert_eq!(new.state.awaited_proxies(), [PROXY].into());
-    assert!(new.state.awaits_earlier_htlcs(&node(2), hash(1)));
+    assert_eq!(new.state.sets().awaited_proxies(), [PROXY].into());
+    assert!(new.state.sets().awaits_earlier_htlcs(&node(2), hash(1)));
     withdraw(&mut new);
-    assert!(!new.state.awaits_earlier_htlcs(&node(2), hash(1)));
-    assert!(new.state.awaited_proxies().is_empty());
+    assert!(!new.state.sets().awaits_earlier_htlcs(&node(2), hash(1)));
+    assert!(new.state.sets().awaited_proxies().is_empty());
     assert_eq!(new.judge(2, stored(1, 1)), Verdict::Settle);
 }
 
@@ -61,13 +61,13 @@ fn an_accepted_invoice_that_loses_a_part_waits_for_the_withdrawal() {
     let takeover = Some(takeover());
     let (mut new, _) = Restore { takeover, ..Restore::backup_of(&old) }.run();
     assert_eq!(new.state_of(1), InvoiceState::Accepted);
-    assert_eq!(new.state.unaccepted_fenced_payments(node(1)).count(), 0);
+    assert_eq!(new.state.sets().unaccepted_fenced_payments(node(1)).count(), 0);
 
     new.end(2, 1, FinalOutcome::Failed);
     new.propose(2, stored(1, 2));
     assert_eq!(new.state_of(1), InvoiceState::Open);
-    assert!(new.state.htlc(&key(2, 2)).is_none());
-    assert!(new.state.unaccepted_fenced_payments(node(1)).eq([(&hash(1), PROXY)]));
+    assert!(new.state.receiving.htlc(&key(2, 2)).is_none());
+    assert!(new.state.sets().unaccepted_fenced_payments(node(1)).eq([(&hash(1), PROXY)]));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_fenced_settle_that_lnd_reports_before_its_receipt_raises_no_alarm_and_is_fi
         assert_eq!((new.verdict(2, 1), new.find(1).preimage), (Some(Verdict::Settle), Some(preimage(1))));
         new.end(2, 1, FinalOutcome::Settled);
         assert_eq!((new.state_of(1), new.find(1).received_msat), (InvoiceState::Settled, Msat(1000)));
-        assert!(new.alarms.is_empty() && new.state.restore_gaps().is_empty(), "{:?}", new.alarms);
+        assert!(new.alarms.is_empty() && new.state.restore.restore_gaps().is_empty(), "{:?}", new.alarms);
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::applications::shared_cluster;
 use crate::ledger::{net_msat, totals};
-use mux_raft::machine::receipt::Receipt;
+use mux_raft::machine::restore::receipt::Receipt;
 
 fn backup(world: &MachineHarness) -> Restore {
     Restore { takeover: Some(Takeover::default()), ..Restore::backup_of(world) }
@@ -35,12 +35,12 @@ fn a_payment_without_a_final_receipt_returns_to_its_period_also_if_its_journal_i
         if is_late {
             add_late(&mut new, receipt(&old));
         }
-        assert_eq!(new.state.unreported_invoices().get(&hash(1)), Some(&(NOW + 1_000)));
+        assert_eq!(new.state.books.unreported_invoices().get(&hash(1)), Some(&(NOW + 1_000)));
         new.assert_snapshot_is_complete();
 
         new.end(1, 1, FinalOutcome::Settled);
         assert_eq!([NOW + 1_000, new.time_ms].map(|time_ms| net_at(&new, time_ms)), [1_000; 2]);
-        assert!(new.state.unreported_invoices().is_empty());
+        assert!(new.state.books.unreported_invoices().is_empty());
     }
 }
 
@@ -66,7 +66,7 @@ fn a_payment_that_goes_on_chain_after_the_restore_belongs_to_the_period_in_which
     assert_eq!(old.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     let (mut new, _) = backup(&old).run();
     new.propose(1, on_chain(whole_htlc(1, 1)));
-    assert!(new.state.unreported_invoices().is_empty());
+    assert!(new.state.books.unreported_invoices().is_empty());
     new.end(1, 1, FinalOutcome::Settled);
     assert_eq!([NOW, new.time_ms].map(|time_ms| net_at(&new, time_ms)), [0, 1_000]);
 }

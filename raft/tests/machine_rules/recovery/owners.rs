@@ -22,16 +22,19 @@ fn a_backup_file_keeps_applications_and_owners() {
 
 #[test]
 fn receipts_restore_the_invoices_of_an_application_that_the_backup_lacks() {
-    let mut old = MachineHarness::auto(2).at_level(level::SENDING);
+    let mut old = MachineHarness::auto(2).at_level(level::SINCE.sending);
     let mut restore = Restore::backup_of(&old);
-    old = old.at_level(level::APPLICATIONS);
+    old = old.at_level(level::SINCE.applications);
     old.manage(add_application(1));
     old.add_owned(1, 2, InvoiceKind::Hold);
     pay(&mut old, owned_htlc(1, whole_htlc(1, 1)));
     restore.journal(&old, 1, &[]);
     restore.journal(&old, 2, &[key(1, 2)]);
     let (mut new, _) = restore.run();
-    assert_eq!((new.state.application(app(1)), new.state.received_by(app(1))), (None, Msat(1000)));
+    assert_eq!(
+        (new.state.applications.application(app(1)), new.state.applications.received_by(app(1))),
+        (None, Msat(1000))
+    );
     new.hold(1, owned_htlc(1, hold_part(2, 2, 1000)));
     assert_eq!(new.state.scoped(scope_of(1)).accepted_sets().count(), 1);
     assert_eq!(cell(&new).scoped(scope_of(1)).list_events(0, 99), cell(&new).list_events(0, 99));
@@ -48,7 +51,7 @@ fn a_payment_that_is_announced_again_keeps_its_owner() {
     receipt.events.clear();
     restore.records.push(JournalRecord::Receipt(Box::new(receipt)));
     let (new, _) = restore.run();
-    let announced = cell(&new).scoped(scope_of(1)).list_events(new.state.generation(), 9).unwrap();
+    let announced = cell(&new).scoped(scope_of(1)).list_events(new.state.restore.generation(), 9).unwrap();
     assert_eq!((announced.len(), new.state.open_stored_invoices(app(1))), (1, 0));
     assert_views_match(&new);
 }
@@ -78,10 +81,13 @@ fn raising_the_indexes_neither_causes_a_restore_gap_nor_hides_one() {
     old.manage(raise_to(mux_raft::machine::applications::RAISED_INDEX_MAX));
     pay(&mut old, whole_htlc(2, 2));
     restore.journal(&old, 2, &[]);
-    assert_eq!(restore.run().0.state.restore_gaps().len(), 1);
+    assert_eq!(restore.run().0.state.restore.restore_gaps().len(), 1);
     restore.journal(&old, 1, &[]);
     let (new, _) = restore.run();
-    assert!(new.state.restore_gaps().is_empty() && new.state.generation() > old.find(2).settle_index);
+    assert!(
+        new.state.restore.restore_gaps().is_empty()
+            && new.state.restore.generation() > old.find(2).settle_index
+    );
     assert_eq!(new.find(2).settle_index, old.find(2).settle_index);
 }
 
@@ -96,9 +102,9 @@ fn a_receipt_without_parts_brings_back_the_payment_of_an_offer_that_the_backup_l
     receipt.parts.clear();
     restore.records.push(JournalRecord::Receipt(Box::new(receipt)));
     let (new, _) = restore.run();
-    assert_eq!((new.state.offers().count(), new.find(1).description.as_str()), (0, "tea"));
-    assert_eq!(new.find(1).offer_payment(), Some(offer_payment(1)));
-    assert!(settled_events(&new).last().unwrap().sequence <= new.state.last_offer_event());
+    assert_eq!((new.state.applications.offers().count(), new.find(1).description.as_str()), (0, "tea"));
+    assert_eq!(new.find(1).offer_payment.as_deref(), Some(&offer_payment(1)));
+    assert!(settled_events(&new).last().unwrap().sequence <= new.state.applications.last_offer_event());
 }
 
 #[test]
@@ -156,12 +162,12 @@ fn retention_waits_for_an_unread_journal_until_its_gap_is_accepted() {
     new.time_ms += 4 * HOUR_MS;
     new.blocks(EXPIRY + 1);
     new.run(Command::Tick);
-    assert!(!new.state.may_have_pruned(&old.find(2)) && !new.state.has_backlog());
+    assert!(!new.state.books.may_have_pruned(&old.find(2)) && !new.state.has_backlog());
 
     let receipt = Box::new(cell(&old).find_receipt(&hash(2)).unwrap().unwrap());
     new.run(Command::Recovery(RecoveryCommand::AddReceipt { receipt, are_numbers_free: true }));
     new.run(Command::Recovery(RecoveryCommand::AcceptGaps));
     new.run(Command::Tick);
-    assert!(new.state.invoice_counts().is_empty() && new.state.may_have_pruned(&old.find(2)));
+    assert!(new.state.invoice_counts().is_empty() && new.state.books.may_have_pruned(&old.find(2)));
     assert_eq!(net_msat(&new, &(NOW..NOW + 2_000)), 2_000);
 }

@@ -3,7 +3,7 @@
 use super::isolation::with_applications;
 use super::*;
 use crate::ledger::totals;
-use mux_raft::machine::internal::{InternalCommand, InternalStep, InvoiceClaim};
+use mux_raft::machine::receiving::internal::{InternalCommand, InternalStep, InvoiceClaim};
 
 const PAYER: u8 = 1;
 const PAYEE: u8 = 2;
@@ -106,7 +106,7 @@ fn one_entry_ends_both_sides_and_nobody_pays_again() {
         assert_eq!(details(world.judge(1, outside(kind, whole_htlc(1, 1)))), DetailsCause::AlreadyPaid);
         let scopes = [scope_of(PAYER), scope_of(PAYEE), Scope::Cluster];
         assert_eq!(scopes.map(|scope| world.net_msat_of(scope)), [-1_000, 1_000, 0]);
-        assert_eq!(world.state.internal_totals(), (1, Msat(1_000)));
+        assert_eq!(world.state.receiving.internal_totals(), (1, Msat(1_000)));
     }
 }
 
@@ -179,7 +179,7 @@ fn a_payment_that_its_replica_has_given_up_fails_and_is_never_reserved() {
     world.take(InternalStep::Abort);
     world.reserve(1, InvoiceKind::Stateless);
     assert_eq!(world.result_of(PAYER), Some(Err(FailureReason::Canceled)));
-    assert_eq!(world.state.invoice(&hash(1)), None);
+    assert_eq!(world.state.receiving.invoice(&hash(1)), None);
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_payers_cancel_leaves_an_accepted_hold_invoice_to_its_payee() {
 fn a_hold_invoice_is_wrapped_around_an_outside_invoice_with_its_hash() {
     let mut world = with_accepted_hold();
     world.start_at(node(1), PAYER, 2, 900);
-    assert_eq!(world.state.payment_in_flight(&hash(1)), None, "the payer could not track both");
+    assert_eq!(world.state.sending.payment_in_flight(&hash(1)), None, "the payer could not track both");
     world.start_at(node(1), PAYEE, 3, 900);
     world.sending(end(1, 3, paid(1), None));
     assert_eq!([PAYER, PAYEE].map(|owner| world.result_of(owner)), [None, Some(Ok(()))]);

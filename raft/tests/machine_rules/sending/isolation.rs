@@ -61,7 +61,10 @@ fn a_second_application_paying_the_same_hash_gets_a_failure_visible_only_to_itse
     let totals = [1, 2].map(|owner| world.state.scoped(scope_of(owner)).sending_totals());
     assert_eq!(
         totals,
-        [world.state.sending_totals(), SendingTotals { failed: 2, replaced: 1, ..Default::default() }]
+        [
+            world.state.sending.sending_totals(),
+            SendingTotals { failed: 2, replaced: 1, ..Default::default() }
+        ]
     );
     world.assert_snapshot_is_complete();
 
@@ -81,7 +84,8 @@ fn a_refused_payment_that_retention_removes_is_missed_only_by_its_owners_webhook
     world.sending(end(1, 1, paid(1), None));
     world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
     (0..3).for_each(|_| world.jump(HOUR_MS));
-    let missed = [1, 2].map(|id| world.state.missed_events(id, true).map(|range| (range.first, range.last)));
+    let missed = [1, 2]
+        .map(|id| world.state.applications.missed_events(id, true).map(|range| (range.first, range.last)));
     assert_eq!(missed, [None, Some((2, 3))]);
 }
 

@@ -40,8 +40,9 @@ impl Disaster {
         self.finish_payments()?;
         let books = self.read_books()?;
         // A gap that a late journal has closed excuses nothing.
-        let gaps =
-            self.leader().map(|leader| leader.read(|state| state.all_restore_gaps().cloned().collect()));
+        let gaps = self
+            .leader()
+            .map(|leader| leader.read(|state| state.restore.all_restore_gaps().cloned().collect()));
         let mut records =
             FinalRecords { received: self.read_ledgers(&books), books, gaps: gaps.unwrap_or_default() };
         self.coverage.met_if(Condition::JournalReadLate, records.gaps.is_empty() && !self.gaps.is_empty());
@@ -70,7 +71,8 @@ impl Disaster {
 
     /// Runs until no payment is in flight, or until the checks can report those that are stuck.
     fn finish_payments(&mut self) -> Result<(), String> {
-        let is_final = |state: &State| state.decided_from(1).all(|one| one.state != InvoiceState::Settling);
+        let is_final =
+            |state: &State| state.receiving.decided_from(1).all(|one| one.state != InvoiceState::Settling);
         for step in 0..STEPS_MAX {
             self.confirm_backup();
             self.accept_gaps();

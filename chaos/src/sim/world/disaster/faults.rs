@@ -11,7 +11,7 @@ use mux_proto::lndsim::v1::force_close_request::Commitment;
 use mux_proto::lndsim::v1::{ForceCloseRequest, OpenChannelRequest, RestartRequest, SetHeightRequest};
 use mux_raft::machine::State;
 use mux_raft::machine::model::InvoiceState;
-use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::machine::restore::RestoreGap;
 use mux_raft::types::NodePubkey;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -252,7 +252,7 @@ impl Disaster {
 
     pub(super) fn track_health(&mut self) {
         let is_live = |state: &State, lnd: &LndHost| {
-            lnd.is_up() && !lnd.is_proxy_down() && state.is_link_live(&lnd.node())
+            lnd.is_up() && !lnd.is_proxy_down() && state.nodes().is_link_live(&lnd.node())
         };
         let are_live = |state: &State| self.lnds.iter().all(|lnd| is_live(state, lnd));
         let are_up = self.hosts[..self.members].iter().all(|host| host.replica().is_some());
@@ -269,8 +269,9 @@ impl Disaster {
     /// Destroys all replicas, often in the middle of a settlement, and runs until the operator begins the restore.
     pub(super) fn lose_all_replicas(&mut self) -> Result<(), String> {
         if self.rng.random() {
-            let is_settling =
-                |state: &State| state.decided_from(1).any(|one| one.state == InvoiceState::Settling);
+            let is_settling = |state: &State| {
+                state.receiving.decided_from(1).any(|one| one.state == InvoiceState::Settling)
+            };
             self.run_until(CATCH_UP, |run| run.leader().is_some_and(|leader| leader.read(is_settling)))?;
         }
         let delay = random::time_in(&mut self.rng, &(0..=150));

@@ -7,7 +7,7 @@ use crate::sim::host::HostId;
 use crate::sim::random;
 use crate::sim::world::replica_host::ReplicaHost;
 use mux_raft::machine::State;
-use mux_raft::machine::internal::INTERNAL_CHAN_ID;
+use mux_raft::machine::receiving::internal::INTERNAL_CHAN_ID;
 use mux_raft::types::{CircuitKey, NodePubkey};
 use std::time::Duration;
 
@@ -41,8 +41,9 @@ impl Disaster {
         self.log(format_args!("no replica reaches a proxy"));
         cut.iter().for_each(|(from, to)| self.network.hold(*from, *to));
         self.run_for(CUT_OFF)?;
-        let waits =
-            self.leader().is_some_and(|leader| leader.read(|state| state.promised_invoices().count() > 0));
+        let waits = self
+            .leader()
+            .is_some_and(|leader| leader.read(|state| state.receiving.promised_invoices().count() > 0));
         self.coverage.met_if(Condition::InternalAwaitedCopy, waits);
         Ok(cut)
     }

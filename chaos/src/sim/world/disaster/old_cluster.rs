@@ -48,8 +48,8 @@ impl Disaster {
         // A rolled-back cluster elects leaders before it is suspended.
         let running = self.hosts.iter().filter_map(ReplicaHost::replica);
         for replica in running.filter(|one| !one.replica.state().suspension().awaits_proxies()) {
-            let (at, hash) =
-                replica.read(|state| ((state.generation(), state.applied().index), state.chain_hash()));
+            let (at, hash) = replica
+                .read(|state| ((state.restore.generation(), state.applied().index), state.chain_hash()));
             self.old.states.entry(at).or_insert((hash, self.now));
         }
     }
@@ -139,7 +139,7 @@ impl Disaster {
             }
             for (node, earlier) in &self.old.fenced {
                 if let Some(key) = old.read(|state| {
-                    state.htlcs_of(node).map(|htlc| htlc.key).find(|key| !earlier.contains(key))
+                    state.receiving.htlcs_of(node).map(|htlc| htlc.key).find(|key| !earlier.contains(key))
                 }) {
                     return Err(format!("fence: the old cluster got {key}, which arrived after the restore"));
                 }

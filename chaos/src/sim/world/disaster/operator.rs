@@ -10,7 +10,7 @@ use mux_raft::backup::{
     restore_members,
 };
 use mux_raft::consensus::Consensus as _;
-use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
+use mux_raft::machine::restore::{RecoveryCommand, RestoreGap};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::{BackupKey, ReplicaId};
 use muxd_server::restore::{JournalSources, Recovered, RecoveryOptions};
@@ -46,7 +46,8 @@ impl Disaster {
     /// Saves the state of any running replica, which may lag behind.
     pub(super) fn take_backup(&mut self) -> Result<(), String> {
         let running = self.hosts.iter().filter_map(|host| Some((host.id(), host.replica()?)));
-        let running: Vec<_> = running.filter(|(_, one)| one.read(State::event_sequence) > 0).collect();
+        let running: Vec<_> =
+            running.filter(|(_, one)| one.read(|state| state.receiving.event_sequence()) > 0).collect();
         let Some((id, running)) = running.choose(&mut self.rng) else { return Ok(()) };
         let (cluster_id, now_ms) = (self.fronts.config.api.cluster_id, HostClock::wall_at(self.now));
         let frames =
@@ -57,7 +58,7 @@ impl Disaster {
         let path = self.dir.join(format!("backup-{}", self.backups.len()));
         std::fs::write(&path, frames.concat()).map_err(|error| format!("cannot save a backup: {error}"))?;
         self.log(format_args!("backup {} is taken", self.backups.len()));
-        let is_of_restored_cluster = running.read(State::generation) > 0;
+        let is_of_restored_cluster = running.read(|state| state.restore.generation()) > 0;
         let is_after_rollback = self.rollback.is_some();
         self.backups.push(Backup { path, is_of_restored_cluster, is_after_rollback, was_restored: false });
         Ok(())
@@ -85,7 +86,7 @@ impl Disaster {
         self.coverage.met(Condition::BaseRestored);
         self.backups.push(Backup {
             path,
-            is_of_restored_cluster: state.generation() > 0,
+            is_of_restored_cluster: state.restore.generation() > 0,
             is_after_rollback,
             was_restored: false,
         });
@@ -212,7 +213,7 @@ impl Disaster {
             self.coverage.met_times(Condition::PaymentRecovered, report.payments);
             self.coverage.met_if(Condition::AnnouncedAgain, !report.announced_again.is_empty());
             self.shop.history().announced_again.extend(report.announced_again.iter().copied());
-            Ok(found.insert((recovered, state.restore_gaps().to_vec())).0.payments.voided)
+            Ok(found.insert((recovered, state.restore.restore_gaps().to_vec())).0.payments.voided)
         })?;
         Ok(found.expect("a restore that succeeds has converted the state"))
     }
@@ -245,7 +246,7 @@ impl Disaster {
 
     /// Records the gaps that the cluster finds after its start.
     pub(super) fn note_gaps(&mut self) -> Result<(), String> {
-        let gaps = self.leader().map(|leader| leader.read(|state| state.restore_gaps().to_vec()));
+        let gaps = self.leader().map(|leader| leader.read(|state| state.restore.restore_gaps().to_vec()));
         self.add_gaps(gaps.unwrap_or_default())
     }
 
@@ -267,9 +268,10 @@ impl Disaster {
     /// has resumed since, gets none.
     pub(super) fn accept_gaps(&self) {
         let Some(host) = self.hosts.iter().find(|host| host.leads()) else { return };
-        let leader = host.replica().filter(|leader| leader.read(|state| !state.unaccepted_gaps().is_empty()));
+        let leader =
+            host.replica().filter(|leader| leader.read(|state| !state.restore.unaccepted_gaps().is_empty()));
         let history = self.shop.history();
-        let generation = leader.map_or(0, |leader| leader.read(State::generation));
+        let generation = leader.map_or(0, |leader| leader.read(|state| state.restore.generation()));
         let awaits_no_error = history.subscriptions.values().all(|one| {
             one.resumed_after > generation
                 || one.refusal.as_ref().is_some_and(|(restores, _)| *restores == history.restores)

@@ -37,7 +37,7 @@ impl Disaster {
             let unresolved = self
                 .lnds
                 .iter()
-                .flat_map(|lnd| state.unresolved_htlcs(&lnd.node()).cloned().collect::<Vec<_>>());
+                .flat_map(|lnd| state.receiving.unresolved_htlcs(&lnd.node()).cloned().collect::<Vec<_>>());
             unresolved.filter(|htlc| htlc.verdict == Some(Verdict::Settle)).collect::<Vec<Htlc>>()
         };
         let decided = self.leader().ok_or("a healthy cluster has no leader")?.read(decided);

@@ -7,7 +7,7 @@ use crate::sim::random;
 use crate::sim::world::replica_host::{ReplicaHost, RunningReplica};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
-use mux_raft::machine::history::Head;
+use mux_raft::machine::restore::history::Head;
 use mux_raft::suspension::SuspensionState;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;

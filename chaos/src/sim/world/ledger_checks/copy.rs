@@ -6,8 +6,8 @@ use mux_proto::mux::v1::{ExportLedgerRequest, ExportLedgerResponse, LedgerFormat
 use mux_raft::blocking::BlockingRunner;
 use mux_raft::consensus::{Consensus, StateCell};
 use mux_raft::local::LocalConsensus;
-use mux_raft::machine::archive::NewRecord;
 use mux_raft::machine::command::{COMMAND_FORMAT, ChainTip};
+use mux_raft::machine::model::archive::NewRecord;
 use mux_raft::machine::{ArchiveUnreadable, Command, Envelope, LogPosition, Reply, RequestId, State};
 use mux_raft::types::{BlockHeight, LogTimeMs};
 use muxd_api::handlers::Context;
@@ -35,7 +35,7 @@ pub(super) struct ClusterCopy<'a> {
 
 fn copy_cell(from: &StateCell, to: &StateCell) -> Result<(), ArchiveUnreadable> {
     let state = from.read(State::clone);
-    let tip = *state.archive_tip();
+    let tip = *state.books.archive_tip();
     to.write(|own| *own = state);
     to.archive().start_at(tip.first, tip.first_hash)?;
     for number in tip.first..tip.next {
@@ -58,7 +58,7 @@ impl<'a> ClusterCopy<'a> {
     }
 
     pub(super) fn is_restored(&self) -> bool {
-        self.read(|state| state.restored().is_some())
+        self.read(|state| state.restore.restored().is_some())
     }
 
     /// Returns all pages of the whole ledger, in JSON Lines.
@@ -106,16 +106,16 @@ impl<'a> ClusterCopy<'a> {
 
     /// Turns retention on, and lets two months pass, so that it also meets the records that it has appended again.
     pub(super) fn prune_everything(&mut self) -> Result<(), String> {
-        let end = self.read(|state| state.archive_tip().next);
+        let end = self.read(|state| state.books.archive_tip().next);
         self.run(0, Command::SetRetention { keep_finished_ms: Some(KEEP_FINISHED_MS) })?;
         self.pass_month()?;
         self.pass_month()?;
-        let first = self.read(|state| state.archive_tip().first);
+        let first = self.read(|state| state.books.archive_tip().first);
         if first < end { Err(format!("retention stopped at record {first} of {end}")) } else { Ok(()) }
     }
 
     fn report_height(&self, height: BlockHeight) -> Result<(), String> {
-        let nodes: Vec<_> = self.read(|state| state.front_nodes().map(|front| front.node).collect());
+        let nodes: Vec<_> = self.read(|state| state.cluster.front_nodes().map(|front| front.node).collect());
         for node in nodes {
             self.run(0, Command::AssignLink { node, replica: Some(1) })?;
             let reply = self.run(0, Command::LinkUp { node, replica: 1, stream: RequestId([1; 16]) })?;

@@ -76,7 +76,7 @@ impl ClaimFixture {
     fn unresolved(&self) -> Vec<(u64, bool)> {
         let node = self.lnd.pubkey();
         self.log.state().read(|state| {
-            state.unresolved_htlcs(&node).map(|htlc| (htlc.key.chan_id, htlc.on_chain)).collect()
+            state.receiving.unresolved_htlcs(&node).map(|htlc| (htlc.key.chan_id, htlc.on_chain)).collect()
         })
     }
 

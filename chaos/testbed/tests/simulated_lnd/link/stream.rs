@@ -120,7 +120,7 @@ async fn a_link_retries_an_occupied_interceptor_slot_until_it_is_free() {
     // On a busy machine, LND's rejection of the stream can arrive after its response to the link's probe. The link then
     // briefly assumes that it holds the interceptor slot, and must correct that.
     until("the refusal is understood, and no session is left of it", || {
-        let front = rig.log.state().read(|state| state.front_node(&rig.lnd.pubkey()).cloned());
+        let front = rig.log.state().read(|state| state.cluster.front_node(&rig.lnd.pubkey()).cloned());
         rig.phase() == LinkPhase::Opening && front.is_some_and(|front| front.session.is_none())
     })
     .await;

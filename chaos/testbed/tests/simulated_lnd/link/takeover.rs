@@ -267,7 +267,8 @@ async fn a_handover_moves_the_link_to_another_replica_and_returns_once_the_strea
     // If the link is assigned back to a draining replica, it must be reassigned to the other replica.
     rig.assign(1);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    let owner = || rig.log.state().read(|state| state.front_node(&rig.lnd.pubkey()).unwrap().assigned);
+    let owner =
+        || rig.log.state().read(|state| state.cluster.front_node(&rig.lnd.pubkey()).unwrap().assigned);
     until("assigned away", || owner() == Some(2)).await;
 }
 
@@ -310,9 +311,9 @@ async fn a_lagging_replica_opens_no_interceptor_stream_until_it_has_caught_up() 
     view.behind.store(true, Ordering::SeqCst);
     rig.start_as(1, Arc::clone(&view));
     until("assigned", || {
-        rig.log
-            .state()
-            .read(|state| state.front_node(&rig.lnd.pubkey()).is_some_and(|front| front.assigned.is_some()))
+        rig.log.state().read(|state| {
+            state.cluster.front_node(&rig.lnd.pubkey()).is_some_and(|front| front.assigned.is_some())
+        })
     })
     .await;
     until("connected", || rig.phase(1) == LinkPhase::Standby).await;

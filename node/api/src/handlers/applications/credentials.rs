@@ -40,7 +40,9 @@ pub(super) async fn add(
         open_invoices_max: view::limit(request.open_invoices_max),
         privileges: view::privileges(&request.privileges)?,
     };
-    if context.read_cluster(|state| state.application(id).is_some_and(|old| old.settings != settings)) {
+    if context
+        .read_cluster(|state| state.applications.application(id).is_some_and(|old| old.settings != settings))
+    {
         return Err(ApiError::Exists(format!(
             "application {id} exists with other settings: change them with `muxcli app set`"
         )));
@@ -66,7 +68,7 @@ fn check_paying(state: &State, name: &str, settings: &ApplicationSettings) -> Re
         let why = "the budget admin macaroon cannot grant privileges: an administrator can grant them afterwards, with `muxcli app set`";
         return Err(ApiError::Invalid(why.into()));
     }
-    let mut keys = state.budgets().keys().filter(|key| ApplicationId::of_budget_key(**key).is_none());
+    let mut keys = state.sending.budgets().keys().filter(|key| ApplicationId::of_budget_key(**key).is_none());
     if keys.any(|key| state.active_budget(*key).is_some_and(|budget| budget.name == name)) {
         return Err(ApiError::Exists(format!(
             "another budget is called {name:?}: rename it with `muxcli budget set`, or choose another name"
@@ -111,7 +113,7 @@ fn choose_root_key(state: &State, id: ApplicationId, requested: u64) -> Result<u
     // The standard keys are in use without being registered.
     let is_free = |key: u64| {
         key != 0
-            && !state.root_keys().contains_key(&key)
+            && !state.applications.root_keys().contains_key(&key)
             && ApplicationId::of_budget_key(key).is_none()
             && Standard::ALL.iter().all(|standard| standard.root_key_id() != key)
     };
@@ -119,7 +121,7 @@ fn choose_root_key(state: &State, id: ApplicationId, requested: u64) -> Result<u
     while requested == 0 && !is_free(key) {
         key = u64::from(rand::random::<u32>());
     }
-    if is_free(key) || state.is_application_key(id, key) {
+    if is_free(key) || state.applications.is_application_key(id, key) {
         return Ok(key);
     }
     Err(ApiError::Exists(format!("root key {key} is in use or revoked: use another id")))

@@ -22,7 +22,7 @@ pub(super) async fn raise(
         .await?;
     }
     Ok(context.read_cluster(|state| {
-        let (add_index, settle_index) = state.last_indexes();
+        let (add_index, settle_index) = state.receiving.last_indexes();
         LastIndexes { add_index, settle_index, payment_index: state.payment_sequence() }
     }))
 }

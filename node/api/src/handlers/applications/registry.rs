@@ -26,7 +26,11 @@ pub(super) fn list(
         return Ok(vec![view::current(context, context.application_named(&request.application)?)?]);
     }
     let ids: Vec<ApplicationId> = context.read_cluster(|state| {
-        let all = state.all_applications().values().filter(|one| request.include_removed || !one.is_removed);
+        let all = state
+            .applications
+            .all_applications()
+            .values()
+            .filter(|one| request.include_removed || !one.is_removed);
         all.map(|one| one.id).filter(|id| context.scope().includes(Some(*id))).collect()
     });
     // Each view takes the state's lock separately, so that a long list does not delay payments.
@@ -46,7 +50,8 @@ pub(super) async fn update(
         return Err(ApiError::Invalid("a privilege cannot be both granted and denied".into()));
     }
     let configure = |state: &State| {
-        let mut settings = state.application(id).ok_or(Rejection::UnknownApplication(id))?.settings.clone();
+        let mut settings =
+            state.applications.application(id).ok_or(Rejection::UnknownApplication(id))?.settings.clone();
         settings.calls_per_second_max =
             request.calls_per_second_max.map_or(settings.calls_per_second_max, view::limit);
         settings.open_invoices_max =
@@ -103,7 +108,7 @@ async fn cancel_open_invoices(
     let mut page =
         InvoicePage { order, first: 1, last: u64::MAX, newest_first: true, limit: CANCELS_AT_ONCE };
     let has_open = |state: &State| {
-        state.application(id).is_none()
+        state.applications.application(id).is_none()
             && state.scoped(scope).invoice_counts().contains_key(&InvoiceState::Open)
     };
     while context.read_cluster(has_open) {

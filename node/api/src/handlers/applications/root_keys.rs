@@ -42,7 +42,7 @@ pub(super) async fn name(
 }
 
 fn valid_ids(state: &State) -> Vec<u64> {
-    let keys = state.root_keys();
+    let keys = state.applications.root_keys();
     let is_revoked = |id: u64| keys.get(&id).is_some_and(|key| key.revoked);
     calls::list_ids(keys.keys().copied(), &is_revoked).root_key_ids
 }
@@ -50,8 +50,8 @@ fn valid_ids(state: &State) -> Vec<u64> {
 /// Returns what is known about a key in the caller's scope: its note, its budget's name, or its standard macaroon.
 fn visible_note(context: &Context, id: u64) -> Option<RootKeyNote> {
     let mut note = context.read_cluster(|state| {
-        let mut note = state.root_key_note(id).cloned().unwrap_or_default();
-        if let Some(budget) = state.budgets().get(&id) {
+        let mut note = state.applications.root_key_note(id).cloned().unwrap_or_default();
+        if let Some(budget) = state.sending.budgets().get(&id) {
             note.name = format!("budget {}", budget.name);
         }
         note

@@ -15,7 +15,7 @@ pub(super) fn current(context: &Context, id: ApplicationId) -> Result<v1::Applic
 }
 
 fn application(state: &State, id: ApplicationId) -> Option<v1::Application> {
-    let application = state.all_applications().get(&id)?;
+    let application = state.applications.all_applications().get(&id)?;
     let own = state.scoped(Scope::Application(id));
     let (settings, totals) = (&application.settings, own.sending_totals());
     let privileges = settings.privileges.iter().map(|privilege| match privilege {
@@ -27,17 +27,17 @@ fn application(state: &State, id: ApplicationId) -> Option<v1::Application> {
     Some(v1::Application {
         id: id.to_string(),
         name: application.name.clone(),
-        created_at_ms: state.calendar().date(application.created_at_ms),
+        created_at_ms: state.cluster.calendar().date(application.created_at_ms),
         removed: application.is_removed,
         calls_per_second_max: settings.calls_per_second_max.unwrap_or(0),
         open_invoices_max: settings.open_invoices_max.unwrap_or(0),
         privileges: privileges.map(i32::from).collect(),
         budget: sending::budget(state, id.budget_key()),
-        root_key_ids: state.application_keys(id).collect(),
+        root_key_ids: state.applications.application_keys(id).collect(),
         open_invoices: state.open_stored_invoices(id),
         accepted_invoices: own.accepted_sets().count() as u64,
         payments_in_flight: own.payments_in_flight().count() as u64,
-        received_msat: state.received_by(id).0,
+        received_msat: state.applications.received_by(id).0,
         sent_msat: totals.sent_msat,
         fees_msat: totals.fees_msat,
     })

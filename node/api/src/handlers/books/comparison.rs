@@ -10,7 +10,7 @@ use mux_proto::mux::v1::{BooksDifference, BooksReport, ReceiptGap};
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::model::{FinalState, Invoice, InvoiceState};
-use mux_raft::machine::receipt::{JournalRecord, Receipt};
+use mux_raft::machine::restore::receipt::{JournalRecord, Receipt};
 use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{LogTimeMs, NodePubkey, PaymentHash};
 use muxd_lightning::keys::JournalKey;
@@ -92,7 +92,8 @@ impl Comparison {
         let detail = match cell.find_invoice(&receipt.invoice.hash)? {
             Some(found) if is_same_payment(receipt, &found) => {
                 self.coverage(node).add_receipt(&found.invoice);
-                if let Some(detail) = mismatch(receipt, &found, cell.read(State::generation)) {
+                if let Some(detail) = mismatch(receipt, &found, cell.read(|state| state.restore.generation()))
+                {
                     self.add_difference("mismatch", node, &receipt.invoice, detail);
                 }
                 return Ok(());
@@ -179,11 +180,12 @@ impl Comparison {
     }
 
     pub(super) fn finish(&mut self, state: &State) -> BooksReport {
-        for front in state.front_nodes() {
+        for front in state.cluster.front_nodes() {
             self.final_coverage(front.node);
         }
-        let alias =
-            |node: &NodePubkey| state.front_node(node).map(|front| front.alias.clone()).unwrap_or_default();
+        let alias = |node: &NodePubkey| {
+            state.cluster.front_node(node).map(|front| front.alias.clone()).unwrap_or_default()
+        };
         let mut report = std::mem::take(&mut self.report);
         for ((_, node), difference) in std::mem::take(&mut self.differences) {
             report.differences.push(BooksDifference { alias: alias(&node), ..difference });
@@ -194,6 +196,7 @@ impl Comparison {
         }
         // Only a restore knows of the nodes that were lost together with their payments.
         let unread = state
+            .restore
             .restore_gaps()
             .iter()
             .filter(|gap| gap.node.is_none_or(|node| !self.nodes.contains_key(&node)));
@@ -208,8 +211,8 @@ impl Comparison {
 
 /// Returns whether the retention setting may have removed this invoice.
 fn may_be_pruned(cell: &StateCell, invoice: &Invoice) -> Result<bool, ArchiveUnreadable> {
-    let (has_pruned, keep_ms, now_ms) =
-        cell.read(|state| (state.archive_tip().first > 0, state.keep_finished_ms(), state.time_ms()));
+    let (has_pruned, keep_ms, now_ms) = cell
+        .read(|state| (state.books.archive_tip().first > 0, state.books.keep_finished_ms(), state.time_ms()));
     let changed_ms = invoice.decided_at_ms.max(invoice.finalized_at_ms);
     if !has_pruned || invoice.terms.expires_at_ms > now_ms {
         return Ok(false);
@@ -218,7 +221,8 @@ fn may_be_pruned(cell: &StateCell, invoice: &Invoice) -> Result<bool, ArchiveUnr
         return Ok(true);
     }
     // The retention period may have been shorter before.
-    let (tip, pruned_until_ms) = cell.read(|state| (*state.archive_tip(), state.pruned_until_ms()));
+    let (tip, pruned_until_ms) =
+        cell.read(|state| (*state.books.archive_tip(), state.books.pruned_until_ms()));
     if changed_ms <= pruned_until_ms {
         return Ok(true);
     }

@@ -2,7 +2,7 @@
 
 use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{Htlc, InvoiceState};
-use mux_raft::machine::receipt::Receipt;
+use mux_raft::machine::restore::receipt::Receipt;
 
 /// A cluster reaches higher indexes only through a restore.
 const UNRESTORED_INDEX_MAX: u64 = 1 << 40;

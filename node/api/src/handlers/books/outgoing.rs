@@ -72,7 +72,7 @@ impl OutgoingComparison {
         node: NodePubkey,
         records: &[Payment],
     ) -> Result<(), ArchiveUnreadable> {
-        let calendar = cell.read(|state| state.calendar().clone());
+        let calendar = cell.read(|state| state.cluster.calendar().clone());
         for record in records.iter().filter(|record| record.status() == PaymentStatus::Succeeded) {
             let settled_ms = calendar.log_time(settled_at_ms(record));
             if !self.period.contains(&settled_ms) {
@@ -112,7 +112,7 @@ impl OutgoingComparison {
         let last = batch.last().filter(|_| continues);
         self.next_sequence = last.map_or(0, |(sequence, _)| sequence.saturating_sub(1));
         for (sequence, payment) in &batch {
-            let recovered_ms = cell.read(|state| state.recovered_payment_ms(&payment.hash));
+            let recovered_ms = cell.read(|state| state.books.recovered_payment_ms(&payment.hash));
             let is_end = |end: &PaymentEnd| {
                 end.sequence == *sequence && self.period.contains(&recovered_ms.unwrap_or(end.time_ms))
             };
@@ -178,8 +178,9 @@ impl OutgoingComparison {
 
     /// Adds the findings to those about the incoming payments.
     pub(super) fn finish(&mut self, state: &State, report: &mut BooksReport) {
-        let alias =
-            |node: &NodePubkey| state.front_node(node).map(|front| front.alias.clone()).unwrap_or_default();
+        let alias = |node: &NodePubkey| {
+            state.cluster.front_node(node).map(|front| front.alias.clone()).unwrap_or_default()
+        };
         for (node, difference) in std::mem::take(&mut self.differences) {
             report.differences.push(BooksDifference { alias: alias(&node), ..difference });
         }

@@ -7,7 +7,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::command::{ChainTip, Command, FinalOutcome, HtlcFinal, ProposedHtlc};
 use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceState, InvoiceTerms, Settings};
-use mux_raft::machine::receipt::{JournalRecord, Receipt};
+use mux_raft::machine::restore::receipt::{JournalRecord, Receipt};
 use mux_raft::machine::{RequestId, State};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed, JournalKey};

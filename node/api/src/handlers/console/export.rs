@@ -67,7 +67,7 @@ fn read_page(
     request: ExportInvoicesRequest,
 ) -> Result<(Vec<Row>, ExportInvoicesResponse), ArchiveUnreadable> {
     let (mut rows, mut page) = (Vec::new(), ExportInvoicesResponse::default());
-    let calendar = cell.unscoped().read(|state| state.calendar().clone());
+    let calendar = cell.unscoped().read(|state| state.cluster.calendar().clone());
     let period = request.from_ms..if request.to_ms == 0 { u64::MAX } else { request.to_ms };
     let span = calendar.span(&period);
     let mut after = request.after_sequence;
@@ -120,7 +120,7 @@ fn write(rows: &[Row], with_header: bool, addresses: &Addresses) -> Result<Strin
         let (address, description) =
             invoice.as_ref().map(|invoice| addresses.read(invoice)).unwrap_or_default();
         let of_invoice = |field: &dyn Fn(&Invoice) -> String| invoice.as_ref().map(field).unwrap_or_default();
-        let offer = invoice.as_ref().and_then(Invoice::offer_payment);
+        let offer = invoice.as_ref().and_then(|invoice| invoice.offer_payment.as_deref());
         [
             as_text(description),
             as_time(event.time_ms),

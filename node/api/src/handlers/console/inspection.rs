@@ -56,7 +56,7 @@ impl Context {
     pub fn record_cluster_events(&self) {
         let raft = self.consensus.status().borrow().clone();
         let gone = self.consensus.gone().borrow().clone();
-        let links = self.read_cluster(|state| state.front_nodes().map(link_condition).collect());
+        let links = self.read_cluster(|state| state.cluster.front_nodes().map(link_condition).collect());
         self.cluster_events.lock().check(self.wiring.clock.wall_ms(), &raft, gone, links);
     }
 }

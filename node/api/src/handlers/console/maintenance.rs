@@ -19,8 +19,8 @@ const NEWEST: InvoicePage =
 /// Returns the nodes that [`State::is_in_maintenance`] must not excuse. Reads the archive only while such a node is down.
 pub(super) async fn needed_nodes(context: &Context) -> Nodes {
     let (down, others): (Nodes, Nodes) = context.read_cluster(|state| {
-        let all = state.front_nodes().map(|front| front.node);
-        all.partition(|node| state.is_in_maintenance(node) && !state.is_link_live(node))
+        let all = state.cluster.front_nodes().map(|front| front.node);
+        all.partition(|node| state.sets().is_in_maintenance(node) && !state.nodes().is_link_live(node))
     });
     if down.is_empty() {
         return down;
@@ -30,7 +30,7 @@ pub(super) async fn needed_nodes(context: &Context) -> Nodes {
         let mut named = Nodes::new();
         for found in cell.list_invoices(NEWEST)? {
             if found.invoice.state == InvoiceState::Open {
-                let hinted = hinted_nodes(found.invoice.bolt11());
+                let hinted = hinted_nodes(&found.invoice.payment_request);
                 if hinted.is_disjoint(&others) {
                     named.extend(hinted);
                 }
@@ -49,8 +49,10 @@ pub(super) async fn needed_nodes(context: &Context) -> Nodes {
 /// survives a restart, but the peer can take the HTLC back while the node stays down.
 fn needed_by_state(state: &State, down: &Nodes, others: &Nodes) -> Nodes {
     let mut needed = down.clone();
-    needed.retain(|node| state.unresolved_htlcs(node).any(|htlc| htlc.final_state == FinalState::Open));
-    for offer in state.offers().filter(|offer| offer.is_active(state.date_ms())) {
+    needed.retain(|node| {
+        state.receiving.unresolved_htlcs(node).any(|htlc| htlc.final_state == FinalState::Open)
+    });
+    for offer in state.applications.offers().filter(|offer| offer.is_active(state.date_ms())) {
         if !offer.record.front_nodes.iter().any(|node| others.contains(node)) {
             needed.extend(offer.record.front_nodes.iter().copied());
         }

@@ -25,7 +25,7 @@ const LAG_MAX: u64 = 1_000;
 /// Returns the overview, and the findings that it lists.
 pub(in crate::handlers) async fn get_overview(context: &Context) -> (GetOverviewResponse, Vec<Finding>) {
     let views = context.running_links.get().map(Links::views).unwrap_or_default();
-    let revision = context.read_cluster(State::firewall_revision);
+    let revision = context.read_cluster(|state| state.cluster.firewall_revision());
     let (reports, leaders_view, proxies, needed) = tokio::join!(
         call_all(context, context.report_call(context.last_backup_ms().unwrap_or(0))),
         timeout(RESPONSE_TIMEOUT, context.consensus.members()),
@@ -52,7 +52,7 @@ pub(in crate::handlers) async fn get_overview(context: &Context) -> (GetOverview
     });
     let replicas: Vec<_> = replicas.collect();
     let mut front_nodes: Vec<_> = context.read_cluster(|state| {
-        let nodes = state.front_nodes().map(|front| {
+        let nodes = state.cluster.front_nodes().map(|front| {
             front_node(state, front, &views, &reports, proxies.get(&front.node), &needed, raft.quorum)
         });
         nodes.collect()
@@ -110,15 +110,17 @@ fn front_node(
     let links = nodes::links_to(reports, &front.node.0);
     // The state names the owner if that replica did not report its links.
     let did_not_report = |id: &ReplicaId| reports.get(id).is_none_or(|report| report.links.is_empty());
-    let logged =
-        front.assigned.filter(|id| has_quorum && state.is_link_live(&front.node) && did_not_report(id));
+    let logged = front
+        .assigned
+        .filter(|id| has_quorum && state.nodes().is_link_live(&front.node) && did_not_report(id));
     let owner = links.iter().find(|(_, link)| link.holds_stream).map(|(id, _)| *id).or(logged);
-    let disabled = state.front_node_mode(&front.node) == FrontNodeMode::Disabled;
-    let healthy =
-        has_quorum && owner.is_some() && state.healthy_front_nodes().any(|one| one.node == front.node);
+    let disabled = state.cluster.front_node_mode(&front.node) == FrontNodeMode::Disabled;
+    let healthy = has_quorum
+        && owner.is_some()
+        && state.nodes().healthy_front_nodes().any(|one| one.node == front.node);
     let has_proxy = links.iter().any(|(_, link)| link.has_proxy);
     let outage = if owner.is_none() { nodes::outage(&links, has_proxy) } else { "" };
-    let in_maintenance = state.is_in_maintenance(&front.node) && !needed.contains(&front.node);
+    let in_maintenance = state.sets().is_in_maintenance(&front.node) && !needed.contains(&front.node);
     let problem = match owner {
         _ if healthy || in_maintenance => "",
         None => nodes::outage_cause(outage, has_proxy)
@@ -146,7 +148,7 @@ fn front_node(
         block_height: front.tip.map_or(0, |tip| tip.height),
         firewall: proxy.map_or(UNREACHABLE, |status| status.state.as_str()).to_owned(),
         proxy_htlcs: proxy.and_then(|status| status.receiving).map(|receiving| receiving.pending),
-        held_htlcs: state.held_count(&front.node),
+        held_htlcs: state.receiving.held_count(&front.node),
         reachable_msat: view.and_then(|view| view.reach).map(|reach| reach.liquidity_msat),
     }
 }

@@ -5,7 +5,7 @@ use crate::handlers::alarms::{Entry, Finding, Label, Severity};
 use crate::handlers::context::Context;
 use mux_proto::mux::v1::{GetOverviewResponse, Headline};
 use mux_raft::machine::State;
-use mux_raft::machine::disk_space::DiskStage;
+use mux_raft::machine::books::disk_space::DiskStage;
 
 /// The alarms under which some payments fail, with that effect.
 const LIMITS: [(&Entry, &str); 6] = [
@@ -18,7 +18,7 @@ const LIMITS: [(&Entry, &str); 6] = [
 ];
 
 pub(super) fn headline(context: &Context, overview: &GetOverviewResponse, findings: &[Finding]) -> Headline {
-    let is_full = context.read_cluster(State::disk_stage) == DiskStage::NoPayments;
+    let is_full = context.read_cluster(|state| state.books.disk_stage()) == DiskStage::NoPayments;
     let is_below_floor = overview.quorum && !context.read_cluster(State::takes_new_work);
     let cause =
         is_below_floor.then_some(mux_raft::floor::CAUSE).or_else(|| is_full.then_some("disk space is low"));

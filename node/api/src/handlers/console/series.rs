@@ -133,8 +133,8 @@ pub(super) async fn get_payment_series(
         return Err(ApiError::Invalid("from_ms must be at most 32 days ago: export older periods".into()));
     }
     let read = context.console_work(move |cell, history| {
-        let last = cell.unscoped().read(State::event_sequence);
-        let calendar = cell.unscoped().read(|state| state.calendar().clone());
+        let last = cell.unscoped().read(|state| state.receiving.event_sequence());
+        let calendar = cell.unscoped().read(|state| state.cluster.calendar().clone());
         let dated = |events: Vec<Event>| events.iter().map(|event| calendar.dated_event(event)).collect();
         let complete = history.extend(|after| cell.list_events(after, BATCH).map(dated), last, from_ms)?;
         history.steps = history.steps.split_off(&(oldest_ms / STEP_MS));

@@ -3,8 +3,8 @@
 use crate::handlers::context::{Context, fresh_request};
 use mux_proto::mux::v1::GetSessionResponse;
 use mux_raft::machine::applications::ApplicationCommand;
-use mux_raft::machine::spent_tokens::SpentToken;
-use mux_raft::machine::{Command, Rejection, Reply, State, level};
+use mux_raft::machine::applications::spent_tokens::SpentToken;
+use mux_raft::machine::{Command, Rejection, Reply};
 use muxd_common::task;
 use muxd_console::token::{Purpose, TokenError};
 use muxd_replica::macaroon::AdmittedCaller;
@@ -30,8 +30,8 @@ impl Context {
     pub(crate) fn refuse_spent_token(&self, extensions: &http::Extensions) -> Option<Status> {
         let token = extensions.get::<SpentToken>()?;
         // A token leaves this replica's list only after it has reached the state.
-        let is_spent =
-            self.spent_tokens.contains(&token.id) || self.read_cluster(|state| state.is_token_spent(token));
+        let is_spent = self.spent_tokens.contains(&token.id)
+            || self.read_cluster(|state| state.applications.is_token_spent(token));
         is_spent.then(|| refusal(TokenError::Spent))
     }
 }
@@ -56,8 +56,7 @@ pub(super) async fn spend<T>(context: &Arc<Context>, request: &Request<T>) -> Re
 }
 
 fn is_recordable(context: &Context) -> bool {
-    context.read_cluster(State::feature_level) >= level::SPENT_TOKENS
-        && context.consensus.status().borrow().quorum
+    context.read_cluster(|state| state.rules.spent_tokens) && context.consensus.status().borrow().quorum
 }
 
 async fn commit(context: Arc<Context>, token: SpentToken) -> Reply {
@@ -69,7 +68,7 @@ async fn commit(context: Arc<Context>, token: SpentToken) -> Reply {
         {
             // A token that the state has no room for stays valid everywhere, and the caller is told so.
             let is_refused = matches!(committed.reply, Reply::Rejected(Rejection::LimitReached(_)));
-            if is_refused || context.read_cluster(|state| state.is_token_spent(&token)) {
+            if is_refused || context.read_cluster(|state| state.applications.is_token_spent(&token)) {
                 context.spent_tokens.remove(&token.id);
             }
             return committed.reply;

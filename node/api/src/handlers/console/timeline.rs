@@ -36,7 +36,7 @@ fn search(
     mut after: u64,
 ) -> Result<(Vec<Event>, u64, bool), ArchiveUnreadable> {
     // Read before the invoice, so that the invoice reflects all events up to here.
-    let last = cell.unscoped().read(State::event_sequence);
+    let last = cell.unscoped().read(|state| state.receiving.event_sequence());
     let Some(Invoice { created_at_ms, finalized_at_ms, attempt, .. }) =
         cell.find_invoice(hash)?.map(|found| found.invoice)
     else {
@@ -91,10 +91,10 @@ fn entry(state: &State, event: &Event) -> TimelineEntry {
         EventKind::Voided => (None, "A restore canceled it, because it may have been paid after the backup."),
         _ => (None, ""),
     };
-    let front_node = key.and_then(|key| state.all_front_nodes().find(|front| front.node == key.node));
+    let front_node = key.and_then(|key| state.cluster.all_front_nodes().find(|front| front.node == key.node));
     let converted = view::event(event, String::new(), String::new(), None);
     TimelineEntry {
-        time_ms: state.calendar().date(event.time_ms),
+        time_ms: state.cluster.calendar().date(event.time_ms),
         kind: converted.kind,
         amount_msat: converted.amount_msat,
         front_node: front_node.map(|front| front.alias.clone()).unwrap_or_default(),

@@ -3,9 +3,9 @@
 use super::Context;
 use crate::handlers::error::ApiError;
 use mux_raft::consensus::ProposeError;
+use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::books::disk_space::NewWork;
 use mux_raft::machine::command::CancelScope;
-use mux_raft::machine::disk_space::NewWork;
-use mux_raft::machine::offers::OfferCommand;
 use mux_raft::machine::{Command, RequestId};
 use mux_raft::types::ApplicationId;
 use tokio::time::{Instant, timeout_at};
@@ -17,7 +17,7 @@ impl Context {
         work: NewWork,
         owner: Option<ApplicationId>,
     ) -> Result<(), ApiError> {
-        let refusal = self.read_cluster(|state| state.disk_refusal(work, owner));
+        let refusal = self.read_cluster(|state| state.books.disk_refusal(work, owner));
         refusal.map_or(Ok(()), |refusal| Err(ApiError::TooMany(refusal.to_string())))
     }
 
@@ -36,8 +36,8 @@ impl Context {
             Command::CancelInvoice { scope: CancelScope::Unseen { terms, secret }, .. } => {
                 (NewWork::IncomingPayment, terms.owner(secret))
             }
-            _ => match command.to_offer_command() {
-                Some(OfferCommand::Put(offer)) => (NewWork::Record, offer.owner),
+            _ => match command.of_application() {
+                Some(ApplicationCommand::PutOffer(offer)) => (NewWork::Record, offer.owner),
                 _ => return Ok(()),
             },
         };
@@ -52,17 +52,20 @@ impl Context {
 
     /// Returns whether the command refers to a record that exists.
     async fn is_repeated(&self, command: &Command, request: Option<RequestId>) -> Result<bool, ApiError> {
-        if request.is_some_and(|request| self.read_cluster(|state| state.has_answered(&request))) {
+        if request.is_some_and(|request| self.read_cluster(|state| state.applications.has_answered(&request)))
+        {
             return Ok(true);
         }
         let hash = match command.base() {
             Command::AddInvoice(new) | Command::AddInvoiceWithPreimage(new, _) => new.hash,
             Command::CancelInvoice { hash, .. } => *hash,
             _ => {
-                let Some(OfferCommand::Put(offer)) = command.to_offer_command() else { return Ok(false) };
-                return Ok(
-                    self.read_cluster(|state| state.offer_with_nonce(offer.owner, &offer.nonce).is_some())
-                );
+                let Some(ApplicationCommand::PutOffer(offer)) = command.of_application() else {
+                    return Ok(false);
+                };
+                return Ok(self.read_cluster(|state| {
+                    state.applications.offer_with_nonce(offer.owner, &offer.nonce).is_some()
+                }));
             }
         };
         Ok(self.state_of(hash).await?.is_some())

@@ -7,7 +7,7 @@ use mux_raft::consensus::{Committed, ProposeError};
 use mux_raft::machine::applications::{ApplicationCommand, Privilege};
 use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::model::InvoiceKind;
-use mux_raft::machine::offers::OfferCommand;
+
 use mux_raft::machine::{Command, Rejection, RequestId, State};
 use mux_raft::types::{ApplicationId, PaymentHash};
 use muxd_replica::macaroon::Standard;
@@ -65,7 +65,7 @@ impl Context {
             // It may be a hold invoice that must give way.
             Some(hash)
                 if matches!(command, Command::CancelInvoice { .. })
-                    && self.read_cluster(|state| state.is_deleted(&hash)) =>
+                    && self.read_cluster(|state| state.receiving.is_deleted(&hash)) =>
             {
                 self.look_up_cluster(move |cell| cell.find_invoice_even_if_deleted(&hash)).await?
             }
@@ -102,7 +102,7 @@ impl Context {
     /// The state machine checks the owner again, so only the absence of an invoice needs a read barrier.
     async fn require_invoice(&self, hash: PaymentHash) -> Result<(), ApiError> {
         if let Some(state) =
-            self.read_cluster(|state| Some(state.displaced_invoice(self.scope(), &hash)?.state))
+            self.read_cluster(|state| Some(state.receiving.displaced_invoice(self.scope(), &hash)?.state))
         {
             return Err(Rejection::WrongState(state).into());
         }
@@ -116,24 +116,25 @@ impl Context {
 
 /// Checks a command that is not about an invoice.
 fn check_privileged(state: &State, caller: ApplicationId, command: &Command) -> Result<(), ApiError> {
-    let application = state.application(caller).ok_or(Rejection::UnknownApplication(caller))?;
+    let application = state.applications.application(caller).ok_or(Rejection::UnknownApplication(caller))?;
     let is_own = |owner: Option<ApplicationId>| owner == Some(caller);
     // Offers need no privilege.
-    match command.to_offer_command() {
-        Some(OfferCommand::Put(offer)) => return require(is_own(offer.owner), closed),
-        Some(OfferCommand::SetDisabled { id, .. }) => {
-            let owner = state.offer(&id).and_then(|offer| offer.record.owner);
+    match command.of_application() {
+        Some(ApplicationCommand::PutOffer(offer)) => return require(is_own(offer.owner), closed),
+        Some(ApplicationCommand::SetOfferDisabled { id, .. }) => {
+            let owner = state.applications.offer(id).and_then(|offer| offer.record.owner);
             return require(is_own(owner), || ApiError::NotFound(format!("unknown offer {id}")));
         }
-        None => {}
+        _ => {}
     }
     let webhook = |id: u64| {
-        let owned = require(is_own(state.webhook_owner(id)), || Rejection::UnknownWebhook(id).into());
+        let owned =
+            require(is_own(state.applications.webhook_owner(id)), || Rejection::UnknownWebhook(id).into());
         (Privilege::Webhooks, owned)
     };
     let (privilege, owned) = match command {
         Command::SetRootKey { id, .. } => {
-            let owner = state.root_key_note(*id).and_then(|note| note.application);
+            let owner = state.applications.root_key_note(*id).and_then(|note| note.application);
             (
                 Privilege::Baking,
                 require(is_own(owner), || ApiError::NotFound(format!("unknown root key {id}"))),
@@ -161,7 +162,7 @@ fn check_privileged(state: &State, caller: ApplicationId, command: &Command) -> 
                 (Privilege::Administration, Ok(()))
             }
             ApplicationCommand::RemoveAddress { name } => {
-                let owner = state.addresses().get(name).and_then(|address| address.owner);
+                let owner = state.applications.addresses().get(name).and_then(|address| address.owner);
                 (
                     Privilege::Administration,
                     require(is_own(owner), || Rejection::UnknownAddress(name.clone()).into()),

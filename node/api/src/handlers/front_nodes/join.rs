@@ -9,7 +9,7 @@ use futures::future::join_all;
 use mux_proto::mux::v1::join_service_server::JoinService;
 use mux_proto::mux::v1::{AddFrontNodeRequest, FrontNodeInfo, JoinFrontNodeRequest, JoinFrontNodeResponse};
 use mux_raft::machine::Command;
-use mux_raft::machine::definition::DefinitionCommand;
+use mux_raft::machine::cluster::definition::DefinitionCommand;
 use mux_raft::machine::model::FrontNodeAccess;
 use mux_raft::types::NodePubkey;
 use muxd_common::input::{credential, encoded};
@@ -91,7 +91,7 @@ pub(in crate::handlers) async fn join(
     let dropped = find(context, &node).and_then(|known| dropped_endpoints(&known, &request));
     let prepared = prepare(context, node, request, (is_budget_admin, paying)).await?;
     let faults = store_and_check(context, joined, &prepared).await?;
-    let renewed = context.read_cluster(|state| state.front_node(&node).is_some());
+    let renewed = context.read_cluster(|state| state.cluster.front_node(&node).is_some());
     context.submit(prepared.command.clone(), fresh_request(), deadline).await?;
     let alias = &prepared.config.alias;
     tracing::info!(front_node = alias.as_str(), renewed, "front node joined");

@@ -6,7 +6,7 @@
 use crate::handlers::alarms::areas::nodes::links_to;
 use crate::handlers::console::call_all;
 use crate::handlers::context::Context;
-use mux_raft::machine::definition::DefinitionCommand;
+use mux_raft::machine::cluster::definition::DefinitionCommand;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::{Command, State};
 use mux_raft::types::NodePubkey;
@@ -54,15 +54,15 @@ pub(in crate::handlers) async fn follow_configuration(context: &Context) {
 fn doubtful(context: &Context, state: &State) -> Vec<NodePubkey> {
     let effective = context.definition.at(state);
     let is_doubtful = |node: &NodePubkey| {
-        state.definition().left_nodes.contains(node)
-            || (!effective.fronts.contains_key(node) && state.front_node_access(node).is_none())
+        state.cluster.definition().left_nodes.contains(node)
+            || (!effective.fronts.contains_key(node) && state.cluster.front_node_access(node).is_none())
     };
-    state.front_nodes().map(|front| front.node).filter(is_doubtful).collect()
+    state.cluster.front_nodes().map(|front| front.node).filter(is_doubtful).collect()
 }
 
 fn change(state: &State, node: NodePubkey, has_left: bool) -> Option<Command> {
-    let is_enabled = state.front_node_mode(&node) == FrontNodeMode::Active;
+    let is_enabled = state.cluster.front_node_mode(&node) == FrontNodeMode::Active;
     // A node that an operator has disabled stays so after its return.
-    let differs = if has_left { is_enabled } else { state.definition().left_nodes.contains(&node) };
+    let differs = if has_left { is_enabled } else { state.cluster.definition().left_nodes.contains(&node) };
     differs.then(|| DefinitionCommand::SetLeft { node, has_left }.into())
 }

@@ -30,9 +30,10 @@ pub(in crate::handlers) fn choose_for_offer(
     let is_proxied = |front: &&FrontNode| facts.get(&front.node).is_some_and(|known| known.is_proxied);
     let forwards = |front: &&FrontNode| !refuses(facts, &front.node);
     let (mut usable, interrupted): (Vec<_>, Vec<_>) =
-        state.interrupted_front_nodes().filter(forwards).partition(is_proxied);
-    usable.extend(state.healthy_front_nodes().filter(forwards));
-    let last_resort = state.active_front_nodes().filter(forwards).filter(|_| usable.is_empty()).collect();
+        state.nodes().interrupted_front_nodes().filter(forwards).partition(is_proxied);
+    usable.extend(state.nodes().healthy_front_nodes().filter(forwards));
+    let last_resort =
+        state.cluster.active_front_nodes().filter(forwards).filter(|_| usable.is_empty()).collect();
     let (tiers, count) = ([usable, interrupted, last_resort], count.min(PATHS_MAX));
     let select = |count| fill(tiers.clone(), facts, amount, count, turn);
     let is_enough = |nodes: &Vec<&FrontNode>| {
@@ -71,7 +72,8 @@ pub(in crate::handlers) fn report_refusal(
     if !refuses(facts, node) {
         return;
     }
-    if path.problem.is_empty() && state.active_front_nodes().all(|front| refuses(facts, &front.node)) {
+    if path.problem.is_empty() && state.cluster.active_front_nodes().all(|front| refuses(facts, &front.node))
+    {
         path.problem = format!("no enabled front node forwards blinded payments: {REMEDY}");
     } else {
         path.warnings.push(format!("LND forwards no blinded payments, so invoices omit it: {REMEDY}"));

@@ -34,7 +34,7 @@ impl RouteHintService for RouteHints {
         context.read_cluster(|state| {
             let selection = choose(state, &discreet, amount, count, turn)?;
             let place = |front: &FrontNode| selection.hints.iter().position(|hint| hint.node == front.node);
-            let mut nodes: Vec<_> = state.front_nodes().collect();
+            let mut nodes: Vec<_> = state.cluster.front_nodes().collect();
             nodes.sort_by_key(|front| place(front).unwrap_or(usize::MAX));
             let receivable = receivable(state, &facts, count);
             Ok(Response::new(proto::ExplainRouteHintsResponse {
@@ -62,7 +62,7 @@ impl Context {
 
 /// Returns what the `count` largest nodes can receive. A node whose link is failing over still counts.
 fn receivable(state: &State, facts: &FactsByNode, count: usize) -> Receivable {
-    let nodes = state.healthy_front_nodes().chain(state.interrupted_front_nodes());
+    let nodes = state.nodes().healthy_front_nodes().chain(state.nodes().interrupted_front_nodes());
     let mut liquidity: Vec<_> =
         nodes.filter_map(|front| Some(facts.get(&front.node)?.reach?.liquidity_msat)).collect();
     liquidity.sort_by_key(|msat| Reverse(*msat));
@@ -83,8 +83,8 @@ fn describe(
         facts.get(node).and_then(|known| known.reach).map(|reach| reach.liquidity_msat.min(useful_msat))
     };
     let note = match known.reach {
-        _ if state.front_node_mode(&front.node) == FrontNodeMode::Disabled => "it is disabled",
-        _ if state.healthy_front_nodes().all(|healthy| healthy.node != front.node) => {
+        _ if state.cluster.front_node_mode(&front.node) == FrontNodeMode::Disabled => "it is disabled",
+        _ if state.nodes().healthy_front_nodes().all(|healthy| healthy.node != front.node) => {
             "it is not healthy: see `muxcli status`"
         }
         Some(Reach { obstacle: Some(obstacle), .. }) => obstacle,

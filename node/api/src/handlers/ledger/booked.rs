@@ -5,7 +5,7 @@ use crate::handlers::error::ApiError;
 use mux_raft::archive::LedgerView;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::ArchiveUnreadable;
-use mux_raft::machine::ledger::{LedgerRow, RowKind};
+use mux_raft::machine::books::ledger::{LedgerRow, RowKind};
 use muxd_replica::lnurl::Addresses;
 use std::collections::VecDeque;
 use std::fmt;

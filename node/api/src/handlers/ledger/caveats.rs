@@ -25,7 +25,7 @@ impl Caveats {
     pub(super) fn of(context: &Context, scope: Scope, period: &Range<u64>) -> Self {
         let (mut caveats, is_unreconciled) = (Self::default(), context.sender.needs_reconciliation());
         context.read_cluster(|state| {
-            let span = state.calendar().span(period);
+            let span = state.cluster.calendar().span(period);
             if is_unreconciled && state.unreconciled_since_ms().is_some_and(|since_ms| since_ms < span.end) {
                 let gap = "outgoing payments since the backup are missing until an operator runs \
                            `muxcli payment reconcile`";
@@ -38,7 +38,7 @@ impl Caveats {
             caveats.add_restores(state, scope, period);
             caveats.add_namesakes(state, scope);
             caveats.add_unfinished(state, scope, &span);
-            if scope == Scope::Cluster && state.unexpected_settles().next().is_some() {
+            if scope == Scope::Cluster && state.receiving.unexpected_settles().next().is_some() {
                 let note = "a front node has settled an HTLC that the cluster had failed, and its row has an owner \
                             only if its invoice was known: compare with `muxcli htlc list`";
                 caveats.notes.push(note.into());
@@ -50,20 +50,20 @@ impl Caveats {
     /// Accepting a gap lets subscribers resume, but recovers no payment, so accepted gaps count too.
     fn add_restores(&mut self, state: &State, scope: Scope, period: &Range<u64>) {
         // A restore on a clock that was ahead has recorded ends in the future.
-        let closed = state.restored().filter(|restored| restored.closed);
+        let closed = state.restore.restored().filter(|restored| restored.closed);
         let latest_ms = closed.map_or(u64::MAX, |restored| restored.closes_at_ms.saturating_add(DAY_MS));
         let overlaps = |from_ms: u64, to_ms: u64| {
-            let dates = state.calendar().period(&(from_ms..to_ms.min(latest_ms)));
+            let dates = state.cluster.calendar().period(&(from_ms..to_ms.min(latest_ms)));
             dates.start < period.end && period.start <= dates.end
         };
-        for gap in state.all_restore_gaps().filter(|gap| overlaps(gap.from_ms, gap.to_ms)) {
+        for gap in state.restore.all_restore_gaps().filter(|gap| overlaps(gap.from_ms, gap.to_ms)) {
             self.gaps.push(format!(
                 "a restore may lack incoming payments ({})",
-                describe_gap(&state.calendar().dated_gap(gap))
+                describe_gap(&state.cluster.calendar().dated_gap(gap))
             ));
         }
         // A restore below feature level 12 read no journals.
-        if let Some(restored) = state.restored().filter(|_| state.generation() == 0)
+        if let Some(restored) = state.restore.restored().filter(|_| state.restore.generation() == 0)
             && overlaps(restored.time_ms, if restored.closed { restored.closes_at_ms } else { u64::MAX })
         {
             let backup = format_ms(restored.time_ms);
@@ -71,21 +71,21 @@ impl Caveats {
                 "incoming payments between the backup of {backup} and its restore are missing"
             ));
         }
-        for lost in state.restored_periods().filter(|lost| overlaps(lost.start, lost.end)) {
+        for lost in state.restore.restored_periods().filter(|lost| overlaps(lost.start, lost.end)) {
             let when = format!(
                 "between the backup of {} and its restore",
-                format_ms(state.calendar().date(lost.start))
+                format_ms(state.cluster.calendar().date(lost.start))
             );
             self.notes.push(format!(
                 "payments {when} are dated by the records that survived, so their times can differ from those in an \
                  earlier export"
             ));
-            let error_at = |time_ms: u64| time_ms - state.calendar().date(time_ms);
+            let error_at = |time_ms: u64| time_ms - state.cluster.calendar().date(time_ms);
             if error_at(lost.end.min(latest_ms)) > error_at(lost.start) {
                 self.gaps
                     .push(format!("payments {when} may be dated in the future, because the time was ahead"));
             }
-            if !state.nodes_used_for_sending().is_empty() {
+            if !state.sending.nodes_used_for_sending().is_empty() {
                 let list = if scope == Scope::Cluster { &mut self.notes } else { &mut self.gaps };
                 list.push(format!(
                     "outgoing payments {when} have no application, so only the whole ledger has them"
@@ -95,8 +95,12 @@ impl Caveats {
     }
 
     fn add_namesakes(&mut self, state: &State, scope: Scope) {
-        let Some(own) = scope.application().and_then(|id| state.application(id)) else { return };
-        for removed in state.all_applications().values().filter(|one| one.is_removed && one.name == own.name)
+        let Some(own) = scope.application().and_then(|id| state.applications.application(id)) else { return };
+        for removed in state
+            .applications
+            .all_applications()
+            .values()
+            .filter(|one| one.is_removed && one.name == own.name)
         {
             let id = removed.id;
             self.notes.push(format!(
@@ -106,7 +110,7 @@ impl Caveats {
     }
 
     fn add_unfinished(&mut self, state: &State, scope: Scope, period: &Range<u64>) {
-        let (unreported, state) = (state.unreported_invoices(), state.scoped(scope));
+        let (unreported, state) = (state.books.unreported_invoices(), state.scoped(scope));
         let missing = unreported
             .iter()
             .filter(|&(hash, time_ms)| period.contains(time_ms) && state.invoice(hash).is_some())

@@ -35,11 +35,11 @@ impl Cursor {
     ) -> Result<Self, ArchiveUnreadable> {
         let (generation, now_ms, last_event, last_payment, calendar) = cell.read(|state| {
             (
-                state.generation(),
+                state.restore.generation(),
                 state.date_ms(),
-                state.event_sequence(),
+                state.receiving.event_sequence(),
                 state.payment_sequence(),
-                state.calendar().clone(),
+                state.cluster.calendar().clone(),
             )
         });
         let span = calendar.span(period);
@@ -71,8 +71,8 @@ impl Cursor {
         else {
             return Err(ApiError::Invalid("invalid cursor: pass the previous page's next_cursor".into()));
         };
-        if generation != state.generation()
-            || last_event > state.event_sequence()
+        if generation != state.restore.generation()
+            || last_event > state.receiving.event_sequence()
             || last_payment > state.payment_sequence()
         {
             return Err(ApiError::OutOfRange(super::OUTDATED_CURSOR.into()));

@@ -2,7 +2,7 @@
 
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::ArchiveUnreadable;
-use mux_raft::machine::ledger::{LedgerRow, RowKind};
+use mux_raft::machine::books::ledger::{LedgerRow, RowKind};
 use mux_raft::machine::model::Invoice;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{LogTimeMs, PaymentHash};
@@ -30,7 +30,7 @@ impl Details {
         if description.is_empty() {
             addresses.read(invoice).0.clone_into(&mut description);
         }
-        let payer_note = invoice.offer_payment().map(|paid| paid.note).unwrap_or_default();
+        let payer_note = invoice.offer_payment.as_deref().map(|paid| paid.note.clone()).unwrap_or_default();
         Self { description, payer_note, ..Self::default() }
     }
 
@@ -103,7 +103,8 @@ pub(super) fn invoice_at(
     hash: &PaymentHash,
     time_ms: LogTimeMs,
 ) -> Result<Option<Invoice>, ArchiveUnreadable> {
-    let (mut found, tip) = cell.read(|state| (state.invoice(hash).cloned(), *state.archive_tip()));
+    let (mut found, tip) =
+        cell.read(|state| (state.receiving.invoice(hash).cloned(), *state.books.archive_tip()));
     if found.is_none() {
         found = cell.archive().invoice(&tip, hash)?.map(|archived| archived.invoice);
     }

@@ -5,8 +5,8 @@ use crate::handlers::context::Context;
 use crate::handlers::spreadsheet::{as_text, as_time, csv_page};
 use crate::handlers::view::channel_id;
 use mux_proto::mux::v1::{ExportLedgerResponse, LedgerFormat, LedgerTotal};
-use mux_raft::machine::clock::Calendar;
-use mux_raft::machine::ledger::{LedgerRow, RowKind, Sums};
+use mux_raft::machine::books::ledger::{LedgerRow, RowKind, Sums};
+use mux_raft::machine::cluster::clock::Calendar;
 use mux_raft::types::{ApplicationId, NodePubkey};
 use muxd_common::time::format_ms;
 use serde_json::Value;
@@ -111,7 +111,11 @@ pub(super) fn named_total(
     node: Option<NodePubkey>,
 ) -> LedgerTotal {
     let alias = context.read_cluster(|state| {
-        state.all_front_nodes().find(|front| Some(front.node) == node).map(|front| front.alias.clone())
+        state
+            .cluster
+            .all_front_nodes()
+            .find(|front| Some(front.node) == node)
+            .map(|front| front.alias.clone())
     });
     LedgerTotal {
         internal: node == Some(NodePubkey::INTERNAL),

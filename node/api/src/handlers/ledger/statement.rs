@@ -8,7 +8,7 @@ use crate::handlers::error::ApiError;
 use mux_proto::mux::v1::{Consistency, GetStatementRequest, Statement, StatementLine};
 use mux_raft::archive::LedgerView;
 use mux_raft::machine::ArchiveUnreadable;
-use mux_raft::machine::ledger::Sums;
+use mux_raft::machine::books::ledger::Sums;
 use mux_raft::types::{ApplicationId, NodePubkey, Scope};
 use std::collections::BTreeMap;
 use std::ops::Range;

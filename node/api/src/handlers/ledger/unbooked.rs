@@ -7,7 +7,7 @@ use super::entry::{Details, Page, RECORDS_PER_PAGE, invoice_at};
 use mux_raft::archive::ScopedCell;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::ArchiveUnreadable;
-use mux_raft::machine::ledger::LedgerRow;
+use mux_raft::machine::books::ledger::LedgerRow;
 use mux_raft::machine::model::{Event, EventKind, FinalState, Verdict};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{CircuitKey, Msat, Scope};
@@ -26,7 +26,7 @@ pub(super) fn read_page(
     page: &mut Page,
 ) -> Result<(), ArchiveUnreadable> {
     page.is_closed = cursor.is_closed;
-    let calendar = cell.read(|state| state.calendar().clone());
+    let calendar = cell.read(|state| state.cluster.calendar().clone());
     let mut reader = Reader { addresses, cell: cell.scoped(scope), scope, cursor, page };
     let (mut events, mut payments) = (reader.next_events()?, reader.next_payments()?);
     for _ in 0..RECORDS_PER_PAGE {
@@ -125,7 +125,7 @@ impl Reader<'_> {
     fn add_if_unexpected(&mut self, event: &Event, key: &CircuitKey) -> Result<(), ArchiveUnreadable> {
         let cell = self.cell.unscoped();
         let failed = cell.read(|state| {
-            state.htlc(key).filter(|htlc| matches!(htlc.verdict, Some(Verdict::Fail(_)))).cloned()
+            state.receiving.htlc(key).filter(|htlc| matches!(htlc.verdict, Some(Verdict::Fail(_)))).cloned()
         });
         if let Some(htlc) = failed {
             let invoice =

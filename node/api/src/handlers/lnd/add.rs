@@ -9,7 +9,6 @@ use crate::handlers::view::bytes;
 use bitcoin::base58;
 use bytes::Bytes;
 use mux_proto::{invoicesrpc, lnrpc};
-use mux_raft::machine::{State, level};
 use mux_raft::types::{Msat, PaymentHash, Preimage};
 use muxd_lightning::invoice::{
     DEFAULT_EXPIRY_S, DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress, FallbackError, HINTS_MAX,
@@ -155,7 +154,7 @@ fn wanted(context: &Context, requested: AddRequest) -> Result<InvoiceParams, Lnd
     if requested.route_hints.iter().any(|hint| hint.hop_hints.is_empty()) {
         return Err(refused("number of hop hint within a route must be positive"));
     }
-    let has_lnd_expiry = context.read_cluster(State::feature_level) >= level::LND_EXPIRY;
+    let has_lnd_expiry = context.read_cluster(|state| state.rules.lnd_expiry);
     Ok(InvoiceParams {
         default_expiry_secs: if has_lnd_expiry { LND_EXPIRY_S } else { DEFAULT_EXPIRY_S },
         origin: requested.origin,

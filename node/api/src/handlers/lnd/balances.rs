@@ -43,7 +43,8 @@ fn net_received_msat(state: ScopedState<'_>, application: ApplicationId) -> u64 
         Some(set) if invoice.state == InvoiceState::Settling => set.sum_msat.0,
         _ => invoice.received_msat.0,
     });
-    let received = in_memory.fold(state.unscoped().received_by(application).0, u64::saturating_add);
+    let received =
+        in_memory.fold(state.unscoped().applications.received_by(application).0, u64::saturating_add);
     let paid = state.sending_totals();
     received.saturating_sub(paid.sent_msat).saturating_sub(paid.fees_msat)
 }

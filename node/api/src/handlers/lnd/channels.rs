@@ -32,7 +32,7 @@ pub(super) async fn list_channels(
     // A client takes a channel that the list omits for closed.
     let last_known = |node: &FrontNodeView| {
         let is_enabled =
-            context.read_cluster(|state| state.front_node_mode(&node.node) == FrontNodeMode::Active);
+            context.read_cluster(|state| state.cluster.front_node_mode(&node.node) == FrontNodeMode::Active);
         if is_enabled && node.last_known_channels().is_none() {
             return Err(Status::unavailable(format!(
                 "front node {} has not listed its channels since this replica started: start or disable that node",

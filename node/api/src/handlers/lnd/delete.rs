@@ -17,7 +17,7 @@ pub(super) async fn delete_canceled_invoice(
     audit::describe(&request, |call| format!("invoice {}", call.invoice_hash));
     let deadline = deadline(request.metadata());
     let hash = hash(&request.get_ref().invoice_hash)?;
-    if context.read_cluster(|state| state.is_deleted(&hash)) {
+    if context.read_cluster(|state| state.receiving.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
     }
     let deleted = context.submit(Command::DeleteInvoice { hash }, None, deadline).await;

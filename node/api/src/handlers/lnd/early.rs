@@ -61,7 +61,7 @@ pub(super) fn is_withheld(context: &Context, invoice: &Invoice) -> bool {
         // An internal payment becomes final as soon as a durable journal has it.
         (invoice.is_paid_internally() || !context.copy_checks.is_released(index))
             && context.running_links.get().is_some()
-            && context.read_cluster(|state| state.invoice(&hash).and_then(settlement)).is_some()
+            && context.read_cluster(|state| state.receiving.invoice(&hash).and_then(settlement)).is_some()
     })
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn until_journaled(context: &Context, mut settlements: Vec<(u64
     let consensus = Arc::clone(&context.consensus);
     let check = async move {
         let (entry, covered) =
-            consensus.state().read(|state| (state.applied().index, state.last_indexes().1));
+            consensus.state().read(|state| (state.applied().index, state.receiving.last_indexes().1));
         // Nodes without a proxy can never confirm it, which is reported as a guarantee that does not hold.
         let cannot_confirm =
             |view: &FrontNodeView| view.client.is_some() && matches!(view.fence, FenceView::Absent);

@@ -90,7 +90,7 @@ pub(crate) fn answer_elsewhere(context: &Context, path: &str) -> Option<Status> 
     let call = call_of_lnd(path).filter(|_| rpc::find(path).is_none())?;
     let found = REASONS.iter().find(|(parts, _)| parts.iter().any(|part| path.contains(part)));
     let mut names: Vec<String> =
-        context.read_cluster(|state| state.front_nodes().map(|front| front.alias.clone()).collect());
+        context.read_cluster(|state| state.cluster.front_nodes().map(|front| front.alias.clone()).collect());
     names.sort_unstable();
     let names = if names.is_empty() { "none has been added yet".into() } else { names.join(", ") };
     let reason = found.map_or(OTHER_REASON, |(_, reason)| reason).replace(NAMES, &names);

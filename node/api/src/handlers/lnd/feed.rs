@@ -43,7 +43,7 @@ pub(super) struct InvoiceIndexes {
 impl InvoiceIndexes {
     /// Returns the highest add index and settle index assigned so far.
     pub(super) fn of(state: &State) -> Self {
-        let (added, settled) = state.last_indexes();
+        let (added, settled) = state.receiving.last_indexes();
         Self { added, settled }
     }
 }
@@ -88,7 +88,7 @@ impl IndexKind {
 
 /// Returns the log time at which the invoice got its `settle_index`. A higher `settle_index` never has an earlier time.
 pub(super) fn indexed_at_ms(state: &State, invoice: &Invoice) -> u64 {
-    state.settled_early_at_ms(invoice).unwrap_or(invoice.finalized_at_ms)
+    state.receiving.settled_early_at_ms(invoice).unwrap_or(invoice.finalized_at_ms)
 }
 
 /// An invoice with its position in the add index or the settle index.
@@ -288,7 +288,8 @@ fn begin(context: &Arc<Context>, listeners: &mut Subscribers) {
         return;
     }
     let feed = &context.feed;
-    let (now, after) = context.read_cluster(|state| (InvoiceIndexes::of(state), state.event_sequence()));
+    let (now, after) =
+        context.read_cluster(|state| (InvoiceIndexes::of(state), state.receiving.event_sequence()));
     feed.added.write().forget(now.added);
     feed.settled.write().forget(now.settled);
     feed.reached.send_replace(now);

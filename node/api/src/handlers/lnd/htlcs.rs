@@ -5,8 +5,8 @@ use crate::handlers::context::Context;
 use bytes::Bytes;
 use mux_proto::lnrpc::{InvoiceHtlc, InvoiceHtlcState};
 use mux_raft::archive::FoundInvoice;
+use mux_raft::machine::model::parts::{CustomRecords, Part};
 use mux_raft::machine::model::{FinalState, Htlc, HtlcSet, InvoiceKind, LND_INTERCEPT_DELTA, Verdict};
-use mux_raft::machine::parts::{CustomRecords, Part};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::LogTimeMs;
 use muxd_lightning::invoice::LND_HOLD_EXPIRY_DELTA;
@@ -87,8 +87,8 @@ fn expiry_height(context: &Context, found: &FoundInvoice, part: &Part) -> u32 {
     let deadline = context.read_cluster(|state| {
         let own = part
             .incoming_expiry
-            .saturating_sub(LND_INTERCEPT_DELTA.saturating_add(state.settings().margin_blocks));
-        found.htlcs.iter().map(|htlc| state.htlc_deadline(htlc)).min().unwrap_or(own)
+            .saturating_sub(LND_INTERCEPT_DELTA.saturating_add(state.cluster.settings().margin_blocks));
+        found.htlcs.iter().map(|htlc| state.sets().htlc_deadline(htlc)).min().unwrap_or(own)
     });
     deadline.saturating_add(LND_HOLD_EXPIRY_DELTA)
 }
@@ -98,8 +98,8 @@ fn expiry_height(context: &Context, found: &FoundInvoice, part: &Part) -> u32 {
 fn accept_height(context: &Context, found: &FoundInvoice, part: &Part) -> u32 {
     let estimate = || {
         let (delta, tip) = context.read_cluster(|state| {
-            let tips = state.front_nodes().filter_map(|front| front.tip.map(|tip| tip.height));
-            (state.front_node(&part.key.node).map_or(0, |front| front.policy.cltv_delta), tips.max())
+            let tips = state.cluster.front_nodes().filter_map(|front| front.tip.map(|tip| tip.height));
+            (state.cluster.front_node(&part.key.node).map_or(0, |front| front.policy.cltv_delta), tips.max())
         });
         let left = u32::from(found.invoice.terms.min_final_cltv).saturating_add(delta.into());
         part.incoming_expiry.saturating_sub(left).min(tip.unwrap_or(u32::MAX))
@@ -123,7 +123,8 @@ pub(super) fn htlc_state(htlc: &Htlc) -> InvoiceHtlcState {
 /// this field, and `lncli` prints it as JSON. Other clients ignore the field.
 fn custom_channel_data(context: &Context, found: &FoundInvoice, part: &Part) -> Bytes {
     let node = part.key.node;
-    let alias = context.read_cluster(|state| state.front_node(&node).map(|front| front.alias.clone()));
+    let alias =
+        context.read_cluster(|state| state.cluster.front_node(&node).map(|front| front.alias.clone()));
     let mut data = if node.is_internal() {
         json!({ "internal": true })
     } else {
@@ -134,8 +135,8 @@ fn custom_channel_data(context: &Context, found: &FoundInvoice, part: &Part) -> 
         data["settle_deadline_height"] = height.into();
         data["settle_deadline_time"] = seconds(at_ms).into();
     }
-    if let Some(payment) = found.invoice.offer_payment() {
-        data["offer"] = paid_offers::to_json(&payment);
+    if let Some(payment) = found.invoice.offer_payment.as_deref() {
+        data["offer"] = paid_offers::to_json(payment);
     }
     data.to_string().into()
 }

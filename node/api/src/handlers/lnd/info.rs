@@ -23,7 +23,8 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
     let count = |part: fn(&ChannelSums) -> u32| {
         links.iter().filter_map(|link| link.channels.as_ref()).map(part).fold(0, u32::saturating_add)
     };
-    let (tip, healthy) = context.read_cluster(|state| (best_tip(state), state.healthy_front_nodes().count()));
+    let (tip, healthy) =
+        context.read_cluster(|state| (best_tip(state), state.nodes().healthy_front_nodes().count()));
     let block_hash = tip.map_or_else(String::new, |tip| {
         // LND prints block hashes in the reverse of their byte order.
         hex::encode(tip.hash.iter().rev().copied().collect::<Vec<_>>())
@@ -61,7 +62,8 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
 
 /// Returns the highest chain tip among the front nodes whose height is plausible.
 pub(in crate::handlers) fn best_tip(state: &State) -> Option<Tip> {
-    let tips = state.front_nodes().filter(|front| !front.height_flagged).filter_map(|front| front.tip);
+    let tips =
+        state.cluster.front_nodes().filter(|front| !front.height_flagged).filter_map(|front| front.tip);
     // A Core Lightning node may not know the hash of its tip.
     tips.max_by_key(|tip| (tip.height, tip.hash != [0; 32]))
 }

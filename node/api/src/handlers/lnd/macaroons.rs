@@ -37,7 +37,7 @@ pub(super) async fn bake_macaroon(
     let revoked = Revoked::of(context, &request);
     let request = request.into_inner();
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    if context.read_cluster(|state| state.budgets().contains_key(&request.root_key_id)) {
+    if context.read_cluster(|state| state.sending.budgets().contains_key(&request.root_key_id)) {
         let why = "this root key has a budget: bake its macaroons with `muxcli budget bake`";
         return Err(tonic::Status::permission_denied(why));
     }
@@ -69,7 +69,7 @@ fn registration(
     if permissions.iter().map(String::len).sum::<usize>() > PERMISSION_BYTES_MAX {
         permissions = BTreeSet::from([format!("({} permissions)", permissions.len())]);
     }
-    let note = state.root_key_note(id);
+    let note = state.applications.root_key_note(id);
     if note.is_some_and(|note| note.application == application && permissions.is_subset(&note.permissions)) {
         return None;
     }
@@ -123,7 +123,7 @@ pub(super) async fn check_macaroon_permissions(
 }
 
 fn logged(context: &Context) -> Vec<u64> {
-    context.read_cluster(|state| state.root_keys().keys().copied().collect())
+    context.read_cluster(|state| state.applications.root_keys().keys().copied().collect())
 }
 
 /// The revocations in the Raft log and, if the API authenticates its callers, those in the configuration.
@@ -151,8 +151,8 @@ impl<'a> Revoked<'a> {
 impl RootKeys for Revoked<'_> {
     fn is_revoked(&self, id: u64) -> bool {
         let is_in_log = self.context.read_cluster(|state| match self.owner {
-            Some(owner) => !state.is_application_key(owner, id),
-            None => state.root_keys().get(&id).is_some_and(|key| key.revoked),
+            Some(owner) => !state.applications.is_application_key(owner, id),
+            None => state.applications.root_keys().get(&id).is_some_and(|key| key.revoked),
         });
         is_in_log || self.admission.as_ref().is_some_and(|keys| keys.is_revoked(id))
     }

@@ -12,7 +12,7 @@ use mux_proto::invoicesrpc::{
 };
 use mux_proto::mux::v1;
 use mux_raft::machine::State;
-use mux_raft::machine::offers::StoredOffer;
+use mux_raft::machine::applications::offers::StoredOffer;
 use muxd_offers::offer;
 use muxd_replica::audit;
 use tonic::{Request, Response, Status};
@@ -68,8 +68,8 @@ pub(super) async fn list_offers(
     let count = if request.num_max_offers == 0 { PAGE_DEFAULT } else { request.num_max_offers as usize };
     let is_listed =
         |one: &&StoredOffer| one.number > request.index_offset && context.scope().includes(one.record.owner);
-    let page: Vec<_> =
-        context.read_cluster(|state| state.offers().filter(is_listed).take(count).cloned().collect());
+    let page: Vec<_> = context
+        .read_cluster(|state| state.applications.offers().filter(is_listed).take(count).cloned().collect());
     let describe = |one: &StoredOffer| Offer {
         index: one.number,
         offer: offer::text(&one.record.encoded),

@@ -22,7 +22,7 @@ pub(super) async fn settle_invoice(
     let deadline = deadline(request.metadata());
     let preimage = Preimage(bytes_32("preimage", &request.get_ref().preimage)?);
     let hash = preimage.payment_hash();
-    if context.read_cluster(|state| state.is_deleted(&hash)) {
+    if context.read_cluster(|state| state.receiving.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
     }
     if context.find_invoice(hash).await?.is_some_and(|found| view::is_lost(context, &found)) {
@@ -67,7 +67,7 @@ pub(super) async fn cancel_invoice(
     audit::describe(&request, |call| format!("invoice {}", hex::encode(&call.payment_hash)));
     let deadline = deadline(request.metadata());
     let hash = PaymentHash(bytes_32("hash", &request.get_ref().payment_hash)?);
-    if context.read_cluster(|state| state.is_deleted(&hash)) {
+    if context.read_cluster(|state| state.receiving.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
     }
     let command = Command::CancelInvoice { hash, scope: CancelScope::Invoice };

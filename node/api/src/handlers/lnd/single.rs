@@ -46,7 +46,7 @@ async fn deliver(
     mut follower: InvoiceSubscriber,
     subscriber: &InvoiceSender,
 ) -> Result<(), StreamEnd> {
-    let seen = context.read_cluster(mux_raft::machine::State::event_sequence);
+    let seen = context.read_cluster(|state| state.receiving.event_sequence());
     let (mut sent, mut is_decided) = (None, false);
     if let Some(one) = view::find(context, hash).await? {
         let invoice = view::invoice(context, &one);

@@ -19,7 +19,7 @@ pub(super) fn payment_request(context: &Context, invoice: &Invoice, address: &st
         None => InvoiceDescription::Plain(invoice.description.clone()),
     };
     let hints = context.read_cluster(|state| {
-        let fronts = state.front_nodes().take(context.config.invoices.hints);
+        let fronts = state.cluster.front_nodes().take(context.config.invoices.hints);
         fronts.map(|front| Hint { node: front.node, policy: front.policy }).collect()
     });
     let spec = InvoiceSpec {

@@ -22,8 +22,8 @@ use lightning_invoice::{RawBolt11Invoice, SignedRawBolt11Invoice};
 use mux_proto::lnrpc;
 use mux_proto::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::FoundInvoice;
+use mux_raft::machine::model::parts::Part;
 use mux_raft::machine::model::{Invoice, InvoiceKind, InvoiceState};
-use mux_raft::machine::parts::Part;
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash};
 
 const MSAT_PER_SAT: i64 = 1_000;
@@ -57,7 +57,7 @@ pub(super) async fn with_parts(
     all: Vec<FoundInvoice>,
 ) -> Result<Vec<InvoiceWithParts>, ApiError> {
     let in_memory = |found: FoundInvoice| InvoiceWithParts {
-        parts: context.read_cluster(|state| state.parts_of_invoice(&found.invoice).to_vec()),
+        parts: context.read_cluster(|state| state.receiving.parts_of_invoice(&found.invoice).to_vec()),
         found,
         is_withheld: false,
     };
@@ -100,7 +100,7 @@ fn unsettled_state(context: &Context, found: &FoundInvoice) -> LndState {
 
 /// The log time since which the invoice is shown as SETTLED, if it is.
 pub(super) fn settled_at_ms(context: &Context, invoice: &Invoice) -> Option<LogTimeMs> {
-    let early = context.read_cluster(|state| state.settled_early_at_ms(invoice));
+    let early = context.read_cluster(|state| state.receiving.settled_early_at_ms(invoice));
     early.or_else(|| (invoice.state == InvoiceState::Settled).then_some(invoice.finalized_at_ms))
 }
 
@@ -149,7 +149,7 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
     let state = if settled_at_ms.is_some() { LndState::Settled } else { unsettled_state(context, found) };
     let payment_request = match invoice.terms.kind {
         InvoiceKind::Stateless => stateless::payment_request(context, invoice, address),
-        InvoiceKind::Stored | InvoiceKind::Hold => invoice.bolt11().to_owned(),
+        InvoiceKind::Stored | InvoiceKind::Hold => invoice.payment_request.clone(),
     };
     // The cluster signed this payment request, so the signature is not verified.
     let text: Option<SignedRawBolt11Invoice> = payment_request.parse().ok();
@@ -205,7 +205,7 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
         // LND claims an HTLC on chain without a decision if it knows the preimage from elsewhere.
         preimage_released: invoice.state.is_decided()
             || found.htlcs.iter().any(|htlc| htlc_state(htlc) == lnrpc::InvoiceHtlcState::Settled),
-        bolt12_detail: invoice.offer_payment().map(|paid| lnrpc::OfferInvoiceDetail {
+        bolt12_detail: invoice.offer_payment.as_deref().cloned().map(|paid| lnrpc::OfferInvoiceDetail {
             offer_hash: bytes(&paid.offer.0),
             invreq_payer_id: bytes(&paid.payer_key.0),
             quantity: paid.quantity.unwrap_or(0),

@@ -24,7 +24,8 @@ pub(super) type AcceptedStream = ReceiverStream<Item>;
 pub(super) async fn subscribe(context: &Arc<Context>) -> RpcResult<AcceptedStream> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     // Read the waiting sets and the event sequence number together, so that no set is missed between the two.
-    let (waiting, sequence) = context.read(|state| (accepted(state), state.unscoped().event_sequence()));
+    let (waiting, sequence) =
+        context.read(|state| (accepted(state), state.unscoped().receiving.event_sequence()));
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);
     task::spawn(async move {

@@ -8,8 +8,9 @@ use crate::handlers::error::ApiError;
 use crate::handlers::hints;
 use mux_proto::mux::v1::{CreateOfferRequest, CreateOfferResponse, Offer, OfferPath, OfferState};
 use mux_raft::machine::State;
+use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::applications::offers::{OfferRecord, PATHS_MAX};
 use mux_raft::machine::model::FrontNode;
-use mux_raft::machine::offers::{OfferCommand, OfferRecord, PATHS_MAX};
 use mux_raft::types::{ApplicationId, Msat, NodePubkey};
 use muxd_common::input::{description, identifier::parse_identifier};
 use muxd_offers::offer::{self, OfferSpec};
@@ -40,7 +41,7 @@ pub(in crate::handlers) async fn create(
     context.consensus.read_barrier().await?;
     let named = context.read_cluster(|state| named_nodes(state, &request.front_nodes))?;
     let nonce = nonce(context, &request.idempotency_key);
-    let earlier = context.read_cluster(|state| state.offer_with_nonce(owner, &nonce).cloned());
+    let earlier = context.read_cluster(|state| state.applications.offer_with_nonce(owner, &nonce).cloned());
     let (offer, is_new) = match view::checked(context, earlier.as_slice(), deadline).await.pop() {
         Some(offer) => (offer, false),
         None => {
@@ -51,7 +52,8 @@ pub(in crate::handlers) async fn create(
             nodes.sort_by_cached_key(|node| audience(&context.offer_path(node)));
             let record = record(context, &request, expires_at_ms, owner, nonce, nodes)?;
             let offer =
-                registry::commit(context, OfferCommand::Put(record.clone()), &record, deadline).await?;
+                registry::commit(context, ApplicationCommand::PutOffer(record.clone()), &record, deadline)
+                    .await?;
             let is_new = offer.id[..] == record.id.0;
             (offer, is_new)
         }
@@ -132,7 +134,7 @@ fn named_nodes(state: &State, names: &[String]) -> Result<Vec<NodePubkey>, ApiEr
     for name in names {
         let key = parse_identifier::<NodePubkey>(name).ok();
         let mut found =
-            state.front_nodes().filter(|front| front.alias == name.trim() || Some(front.node) == key);
+            state.cluster.front_nodes().filter(|front| front.alias == name.trim() || Some(front.node) == key);
         match (found.next(), found.next()) {
             (Some(front), None) if nodes.contains(&front.node) => {}
             (Some(front), None) => nodes.push(front.node),
@@ -176,7 +178,8 @@ async fn choose_nodes(
 ) -> Result<Vec<NodePubkey>, ApiError> {
     let mut nodes = named.to_vec();
     if nodes.is_empty() {
-        nodes = context.read_cluster(|state| state.active_front_nodes().map(|front| front.node).collect());
+        nodes = context
+            .read_cluster(|state| state.cluster.active_front_nodes().map(|front| front.node).collect());
     }
     context.check_offer_paths(nodes.clone(), deadline).await;
     let mut paths: Vec<_> = nodes.into_iter().map(|node| (node, context.candidate_path(&node))).collect();
@@ -201,7 +204,7 @@ async fn choose_nodes(
     Ok(context.read_cluster(|state| {
         let tiers: [Vec<&FrontNode>; 2] = [true, false].map(|is_flawless| {
             let tier = paths.iter().filter(|(_, path)| path.warnings.is_empty() == is_flawless);
-            tier.filter_map(|(node, _)| state.front_node(node)).collect()
+            tier.filter_map(|(node, _)| state.cluster.front_node(node)).collect()
         });
         // With the smallest amount, diversity counts more than today's liquidity.
         hints::fill(tiers, &facts, Msat(1), PATHS_DEFAULT, 0).iter().map(|front| front.node).collect()
@@ -250,7 +253,7 @@ fn warnings(offer: &Offer) -> Vec<String> {
 /// Explains why the selection has omitted the enabled nodes without a public channel.
 fn left_out(context: &Context, offer: &Offer) -> Vec<String> {
     let mut others: Vec<_> = context.read_cluster(|state| {
-        state.active_front_nodes().map(|front| (front.node, front.alias.clone())).collect()
+        state.cluster.active_front_nodes().map(|front| (front.node, front.alias.clone())).collect()
     });
     others.retain(|(node, _)| {
         offer.paths.iter().all(|path| path.node[..] != node.0)

@@ -2,7 +2,7 @@
 
 use crate::handlers::error::ApiError;
 use mux_raft::machine::State;
-use mux_raft::machine::offers::OfferId;
+use mux_raft::machine::applications::offers::OfferId;
 use mux_raft::types::{NodePubkey, Scope};
 
 /// The number of offers that a message names.
@@ -20,14 +20,21 @@ pub(in crate::handlers) struct Dependents {
 impl Dependents {
     pub(in crate::handlers) fn of(state: &State, scope: Scope, node: &NodePubkey) -> Self {
         let mut found = Self::default();
-        let active =
-            state.offers().filter(|offer| offer.is_active(state.date_ms())).map(|offer| &offer.record);
+        let active = state
+            .applications
+            .offers()
+            .filter(|offer| offer.is_active(state.date_ms()))
+            .map(|offer| &offer.record);
         for offer in active.filter(|offer| scope.includes(offer.owner) && offer.front_nodes.contains(node)) {
             found.all.push(offer.id);
             if offer.front_nodes.first() == Some(node) {
                 found.first.push(offer.id);
             }
-            if offer.front_nodes.iter().all(|other| other == node || state.front_node(other).is_none()) {
+            if offer
+                .front_nodes
+                .iter()
+                .all(|other| other == node || state.cluster.front_node(other).is_none())
+            {
                 found.stranded.push(offer.id);
             }
         }

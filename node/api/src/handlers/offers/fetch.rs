@@ -4,7 +4,6 @@ use crate::handlers::context::{Context, FETCHES_MAX, deadline, record_payment_ha
 use crate::handlers::error::ApiError;
 use crate::handlers::view::bytes;
 use mux_proto::mux::v1::{FetchInvoiceRequest, FetchInvoiceResponse};
-use mux_raft::machine::State;
 use mux_raft::types::Msat;
 use muxd_lightning::wrapper::wrap;
 use muxd_offers::fetch::Fetch;
@@ -88,7 +87,7 @@ fn is_own(context: &Context, offer: &ParsedOffer) -> bool {
 }
 
 fn prepare(context: &Context, offer: &ParsedOffer, request: &FetchInvoiceRequest) -> Result<Fetch, ApiError> {
-    if is_own(context, offer) && !context.read_cluster(State::pays_internally) {
+    if is_own(context, offer) && !context.read_cluster(|state| state.receiving.pays_internally()) {
         return Err(ApiError::Precondition(OWN_OFFER.into()));
     }
     let given = |value: u64| (value > 0).then_some(value);

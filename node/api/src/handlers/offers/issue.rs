@@ -4,8 +4,8 @@ use crate::handlers::context::Context;
 use crate::handlers::hints::{choose_for_offer, limit_paths};
 use crate::handlers::lnd::best_tip;
 use anyhow::{Context as _, anyhow};
-use mux_raft::machine::disk_space::NewWork;
-use mux_raft::machine::offers::OfferPayment;
+use mux_raft::machine::applications::offers::OfferPayment;
+use mux_raft::machine::books::disk_space::NewWork;
 use mux_raft::types::{ApplicationId, Msat};
 use muxd_lightning::blinding::BlindedInvoice;
 use muxd_lightning::invoice::{self, InvoiceDescription, InvoiceHash, InvoiceSpec, Issuer};
@@ -49,7 +49,8 @@ impl BlindedIssuer for Context {
         let (now_s, log_offset_s) =
             self.invoice_time().map_err(|_| anyhow!("the recipient cannot tell the time"))?;
         // The payment secret contains the expiry, so the cluster also refuses HTLCs once the offer has expired.
-        let end_ms = self.read_cluster(|state| state.offer(&payment.offer)?.record.expires_at_ms);
+        let end_ms =
+            self.read_cluster(|state| state.applications.offer(&payment.offer)?.record.expires_at_ms);
         let remaining_s = end_ms.map_or(u64::MAX, |end_ms| (end_ms / 1_000).saturating_sub(now_s));
         if remaining_s == 0 {
             return Err(RequestError::Expired.into());
@@ -59,8 +60,9 @@ impl BlindedIssuer for Context {
         let turn = usize::from(rand::random::<u16>());
         let (hints, entry_hops) =
             self.read_cluster(|state| choose_for_offer(state, &facts, amount, defaults.hints, turn));
-        let (tip, mark, margin_blocks) = self
-            .read_cluster(|state| (best_tip(state), state.restore_mark(), state.settings().margin_blocks));
+        let (tip, mark, margin_blocks) = self.read_cluster(|state| {
+            (best_tip(state), state.restore.restore_mark(), state.cluster.settings().margin_blocks)
+        });
         let height = tip.context("no front node has reported a block height")?.height;
         let mut spec = InvoiceSpec {
             hash: InvoiceHash::Stateless,

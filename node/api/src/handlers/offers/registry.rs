@@ -4,7 +4,8 @@ use super::view;
 use crate::handlers::context::{Context, fresh_request};
 use crate::handlers::error::ApiError;
 use mux_proto::mux::v1::{ListOffersRequest, ListOffersResponse, Offer};
-use mux_raft::machine::offers::{OfferCommand, OfferRecord, StoredOffer};
+use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::applications::offers::{OfferRecord, StoredOffer};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::Scope;
 use muxd_common::input::encoded::decode;
@@ -52,8 +53,10 @@ impl Reference {
     fn find(&self, context: &Context, scope: Scope) -> Result<StoredOffer, ApiError> {
         let prefix = &self.id_prefix;
         context.read_cluster(|state| {
-            let mut found =
-                state.offers().filter(|one| scope.includes(one.record.owner) && self.matches(&one.record));
+            let mut found = state
+                .applications
+                .offers()
+                .filter(|one| scope.includes(one.record.owner) && self.matches(&one.record));
             match (found.next(), found.next()) {
                 (Some(offer), None) => Ok(offer.clone()),
                 (Some(_), Some(_)) => {
@@ -90,8 +93,11 @@ pub(super) async fn list(
     };
     let mut page: Vec<StoredOffer> = match request.offer.as_str() {
         "" => context.read_cluster(|state| {
-            let older =
-                state.offers().rev().filter(|offer| request.before == 0 || offer.number < request.before);
+            let older = state
+                .applications
+                .offers()
+                .rev()
+                .filter(|offer| request.before == 0 || offer.number < request.before);
             older.filter(|offer| scope.includes(offer.record.owner)).take(limit + 1).cloned().collect()
         }),
         text => vec![Reference::parse(text)?.find(context, scope)?],
@@ -108,7 +114,7 @@ pub(in crate::handlers) async fn disable(
 ) -> Result<Offer, ApiError> {
     context.consensus.read_barrier().await?;
     let record = reference.find(context, context.scope())?.record;
-    let command = OfferCommand::SetDisabled { id: record.id, disabled: true };
+    let command = ApplicationCommand::SetOfferDisabled { id: record.id, disabled: true };
     commit(context, command, &record, deadline).await
 }
 
@@ -120,11 +126,11 @@ pub(in crate::handlers) async fn enable(
     context.consensus.read_barrier().await?;
     let (command, record) = match reference.find(context, context.scope()) {
         Ok(StoredOffer { record, .. }) => {
-            (OfferCommand::SetDisabled { id: record.id, disabled: false }, record)
+            (ApplicationCommand::SetOfferDisabled { id: record.id, disabled: false }, record)
         }
         Err(unknown) => {
             let record = reference.recover(context).ok_or(unknown)?;
-            (OfferCommand::Put(record.clone()), record)
+            (ApplicationCommand::PutOffer(record.clone()), record)
         }
     };
     if record.expires_at_ms.is_some_and(|at_ms| at_ms <= context.read_cluster(State::date_ms)) {
@@ -140,12 +146,13 @@ pub(in crate::handlers) async fn enable(
 /// Commits a command, and returns the stored offer with the record's owner and nonce.
 pub(super) async fn commit(
     context: &Context,
-    command: OfferCommand,
+    command: ApplicationCommand,
     record: &OfferRecord,
     deadline: Instant,
 ) -> Result<Offer, ApiError> {
     context.submit(Command::from(command), fresh_request(), deadline).await?;
-    let stored = context.read_cluster(|state| state.offer_with_nonce(record.owner, &record.nonce).cloned());
+    let stored = context
+        .read_cluster(|state| state.applications.offer_with_nonce(record.owner, &record.nonce).cloned());
     let offer = view::checked(context, stored.as_slice(), deadline).await.pop();
     offer.ok_or_else(|| ApiError::NotFound("the offer is no longer stored".into()))
 }

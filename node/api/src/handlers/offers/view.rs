@@ -5,7 +5,7 @@ use crate::handlers::hints::report_refusal;
 use crate::handlers::view::bytes;
 use mux_proto::mux::v1::{Offer, OfferPath, OfferState};
 use mux_raft::machine::State;
-use mux_raft::machine::offers::StoredOffer;
+use mux_raft::machine::applications::offers::StoredOffer;
 use mux_raft::types::NodePubkey;
 use muxd_replica::link::Visibility;
 use muxd_replica::offers::PathStatus;
@@ -35,7 +35,7 @@ impl Context {
     /// Waits for the status of these paths, but leaves a quarter of the time until `deadline`.
     pub(super) async fn check_offer_paths(&self, mut nodes: Vec<NodePubkey>, deadline: Instant) {
         let Some(messenger) = self.offers.get() else { return };
-        self.read_cluster(|state| nodes.retain(|node| state.front_node(node).is_some()));
+        self.read_cluster(|state| nodes.retain(|node| state.cluster.front_node(node).is_some()));
         let wait = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
         messenger.check(&nodes, Instant::now() + wait.min(CHECK_WAIT_MAX)).await;
     }
@@ -56,10 +56,10 @@ impl Context {
 
     fn describe_path(&self, node: &NodePubkey, status: Option<PathStatus>) -> OfferPath {
         let (alias, is_member) = self.read_cluster(|state| {
-            let known = state.all_front_nodes().find(|front| front.node == *node);
+            let known = state.cluster.all_front_nodes().find(|front| front.node == *node);
             (
                 known.map_or_else(|| node.to_string(), |front| front.alias.clone()),
-                state.front_node(node).is_some(),
+                state.cluster.front_node(node).is_some(),
             )
         });
         let (problem, warnings) = match status {

@@ -2,7 +2,7 @@
 
 use crate::handlers::error::ApiError;
 use crate::handlers::sending::description;
-use mux_raft::machine::clock::Calendar;
+use mux_raft::machine::cluster::clock::Calendar;
 use mux_raft::machine::model::Invoice;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{LogTimeMs, Msat};
@@ -67,8 +67,11 @@ impl Filter {
         self.matches_amount(&[invoice.terms.amount_msat, paid, invoice.received_msat])
             && self.text.as_ref().is_none_or(|text| {
                 text.matches(&invoice.hash.0, &invoice.description)
-                    || text.starts_request(invoice.bolt11())
-                    || invoice.offer_payment().is_some_and(|paid| text.matches(&paid.offer.0, &paid.note))
+                    || text.starts_request(&invoice.payment_request)
+                    || invoice
+                        .offer_payment
+                        .as_ref()
+                        .is_some_and(|paid| text.matches(&paid.offer.0, &paid.note))
             })
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use mux_raft::archive::{DiskArchives, OpenArchive as _};
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::clock::Calendar;
+use mux_raft::machine::cluster::clock::Calendar;
 use mux_raft::machine::command::{
     COMMAND_FORMAT, ChainTip, FinalOutcome, HtlcFinal, NewInvoice, ProposedHtlc,
 };
@@ -71,7 +71,7 @@ fn history(dir: &TempDir, per_day: u64, days: u64) -> StateCell {
             run(time_ms, Command::HtlcFinals { node: NODE, finals: vec![settled] });
         }
     }
-    archive.sync(state.archive_tip().next).unwrap();
+    archive.sync(state.books.archive_tip().next).unwrap();
     drop(archive);
     StateCell::new(state, open())
 }

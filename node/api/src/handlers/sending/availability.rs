@@ -29,8 +29,8 @@ pub(super) fn of_caller(context: &Context) -> Availability {
 
 /// Returns a budget's limit per payment, and the largest amount that it allows now.
 fn allowance(state: &State, root_key: u64) -> (u64, u64) {
-    let Some(budget) = state.budgets().get(&root_key) else { return (0, 0) };
-    let used_msat = budget.spent_msat(state.time_ms()).saturating_add(state.reserved_msat(root_key));
+    let Some(budget) = state.sending.budgets().get(&root_key) else { return (0, 0) };
+    let used_msat = budget.spent_msat(state.time_ms()).saturating_add(state.sending.reserved_msat(root_key));
     let left_msat = budget.limits.day_max_msat.0.saturating_sub(used_msat);
     let payment_max_msat = budget.limits.payment_max_msat.0;
     (payment_max_msat, amount_within(left_msat, &budget.limits).min(payment_max_msat))

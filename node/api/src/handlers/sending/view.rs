@@ -32,7 +32,7 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
     let remedy = if nodes.is_empty() { context.sender.sending_remedy() } else { String::new() };
     context.read(|state| {
         let (scope, totals) = (context.scope(), state.sending_totals());
-        let keys = state.unscoped().budgets().keys();
+        let keys = state.unscoped().sending.budgets().keys();
         let own_keys = keys.filter(|key| scope.includes(ApplicationId::of_budget_key(**key)));
         v1::GetSendingStatusResponse {
             largest_payment_msat: available.largest_payment_msat(),
@@ -52,7 +52,7 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
 }
 
 pub(in crate::handlers) fn budget(state: &State, root_key: u64) -> Option<v1::Budget> {
-    let budget = state.budgets().get(&root_key)?;
+    let budget = state.sending.budgets().get(&root_key)?;
     let limits = v1::BudgetLimits {
         payment_max_msat: budget.limits.payment_max_msat.0,
         day_max_msat: budget.limits.day_max_msat.0,
@@ -64,7 +64,7 @@ pub(in crate::handlers) fn budget(state: &State, root_key: u64) -> Option<v1::Bu
         name: budget.name.clone(),
         limits: Some(limits),
         spent_msat: budget.spent_msat(state.time_ms()),
-        reserved_msat: state.reserved_msat(root_key),
+        reserved_msat: state.sending.reserved_msat(root_key),
         revoked: state.active_budget(root_key).is_none(),
     })
 }
@@ -95,8 +95,8 @@ pub(super) fn payment(
     });
     // An application can track a payment that is not its own, but does not learn the sender.
     let root_key = if context.scope().includes(payment.owner()) { payment.root_key } else { 0 };
-    let budget_name =
-        context.read_cluster(|state| state.budgets().get(&root_key).map(|budget| budget.name.clone()));
+    let budget_name = context
+        .read_cluster(|state| state.sending.budgets().get(&root_key).map(|budget| budget.name.clone()));
     let calendar = context.calendar();
     v1::OutgoingPayment {
         hash: bytes(&payment.hash.0),

@@ -187,10 +187,10 @@ impl AssignmentPlanner {
         self.learn_zones(state);
         let mut commands = self.register(state, now);
         let mut owners: BTreeMap<NodePubkey, Option<ReplicaId>> =
-            state.front_nodes().map(|front| (front.node, front.assigned)).collect();
-        state.front_nodes().for_each(|front| self.remember(front, now));
+            state.cluster.front_nodes().map(|front| (front.node, front.assigned)).collect();
+        state.cluster.front_nodes().for_each(|front| self.remember(front, now));
         let mut hands_over = self.is_handing_over(now) && !planted(Mutant::GivesAllAtOnce);
-        for front in state.front_nodes() {
+        for front in state.cluster.front_nodes() {
             let reason = self.reason(front, raft, draining, now);
             let memory = self.links.entry(front.node).or_default();
             memory.silent_since =
@@ -223,7 +223,7 @@ impl AssignmentPlanner {
         if self.registered_at.is_some_and(|at| now.saturating_sub(at) < REGISTER_INTERVAL_MS) {
             return Vec::new();
         }
-        let differs = |front: &&FrontNodeConfig| match state.front_node(&front.node) {
+        let differs = |front: &&FrontNodeConfig| match state.cluster.front_node(&front.node) {
             Some(known) => known.policy != front.policy || known.alias != front.alias,
             // A removal by an operator takes precedence over the configuration file.
             None => !is_removed(state, &front.node),
@@ -387,13 +387,13 @@ impl AssignmentPlanner {
 
     /// Updates the zones of the front nodes. This replica's configuration takes precedence over the Raft log.
     fn learn_zones(&mut self, state: &State) {
-        let logged = state.front_nodes().filter_map(|front| {
-            let access = state.front_node_access(&front.node)?;
+        let logged = state.cluster.front_nodes().filter_map(|front| {
+            let access = state.cluster.front_node_access(&front.node)?;
             Some((front.node, access.zone.clone()))
         });
         let own = self.config.front_nodes.iter().map(|front| (front.node, front.zone.clone()));
         self.zones = logged.chain(own).collect();
-        self.seats = state.successors();
+        self.seats = state.cluster.members.successors();
         self.seat_zones = definition::zones(&self.config.assign.zones, state);
     }
 
@@ -425,7 +425,7 @@ impl AssignmentPlanner {
     ) -> Option<Command> {
         let healthy: BTreeSet<ReplicaId> = self.healthy(raft, draining, now).collect();
         let mut moves = Vec::new();
-        for node in state.front_nodes().map(|front| front.node) {
+        for node in state.cluster.front_nodes().map(|front| front.node) {
             let owner = owners.get(&node).copied().flatten();
             let Some(owner) = owner.filter(|owner| healthy.contains(owner)) else { continue };
             let reached = healthy.iter().copied().filter(|id| reaches(raft, *id, &node) == Some(true));

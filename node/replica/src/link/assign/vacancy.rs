@@ -35,10 +35,10 @@ fn is_held(front: &FrontNode, state: &State) -> bool {
 impl VacancyTracker {
     /// Updates and returns the status of every front node.
     pub(super) fn look(&mut self, state: &State, now: Duration) -> Vec<StreamVacancy> {
-        let known: BTreeSet<NodePubkey> = state.front_nodes().map(|front| front.node).collect();
+        let known: BTreeSet<NodePubkey> = state.cluster.front_nodes().map(|front| front.node).collect();
         self.since.retain(|node, _| known.contains(node));
         let mut all = Vec::with_capacity(known.len());
-        for front in state.front_nodes() {
+        for front in state.cluster.front_nodes() {
             if is_held(front, state) {
                 self.since.remove(&front.node);
                 self.alarmed.remove(&front.node);
@@ -48,8 +48,8 @@ impl VacancyTracker {
             let since = self.since.get(&front.node);
             let lasts = since.map_or(Duration::ZERO, |since| now.saturating_sub(*since));
             let is_alarming = lasts >= ALARM_AFTER
-                && !state.is_in_maintenance(&front.node)
-                && !state.definition().left_nodes.contains(&front.node)
+                && !state.sets().is_in_maintenance(&front.node)
+                && !state.cluster.definition().left_nodes.contains(&front.node)
                 && self.alarmed.insert(front.node);
             all.push(StreamVacancy { alias: front.alias.clone(), lasts, is_alarming });
         }

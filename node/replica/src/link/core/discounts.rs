@@ -15,7 +15,7 @@ use mux_raft::types::CircuitKey;
 /// it may have passed that check before, or it is on chain: LND has then dropped the channel's policy, and the state
 /// machine accepts the HTLC only for a payment from before a restore.
 pub(super) fn is_fee_waived(key: &CircuitKey, entry: &OutstandingHtlc, state: &State) -> bool {
-    entry.proposed || entry.has_fee_waiver || entry.on_chain || state.htlc(key).is_some()
+    entry.proposed || entry.has_fee_waiver || entry.on_chain || state.receiving.htlc(key).is_some()
 }
 
 impl LinkCore {
@@ -30,8 +30,8 @@ impl LinkCore {
         if entry.has_fee_waiver || self.is_new(htlc, entry.is_first) {
             return self.ensure_refused(htlc, state);
         }
-        if !state.may_lack_accepted_htlc(&key, hash) {
-            return !state.awaits_earlier_htlcs(&key.node, hash) && self.ensure_refused(htlc, state);
+        if !state.sets().may_lack_accepted_htlc(&key, hash) {
+            return !state.sets().awaits_earlier_htlcs(&key.node, hash) && self.ensure_refused(htlc, state);
         }
         if let Some(entry) = self.stream.as_mut().and_then(|stream| stream.outstanding.get_mut(&htlc)) {
             entry.has_fee_waiver = true;

@@ -148,7 +148,7 @@ impl LinkCore {
     /// Records in the Raft log that a settled HTLC went on chain at a node that does not deliver it again.
     pub(crate) fn went_on_chain(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
         let is_unreported = |known: &&Htlc| !known.on_chain && known.verdict == Some(Verdict::Settle);
-        if let Some(known) = state.htlc(&self.key(htlc)).filter(is_unreported) {
+        if let Some(known) = state.receiving.htlc(&self.key(htlc)).filter(is_unreported) {
             let request = HtlcRequest {
                 incoming_amount_msat: known.incoming_amount_msat.0,
                 outgoing_amount_msat: known.outgoing_amount_msat.0,
@@ -175,7 +175,7 @@ impl LinkCore {
             let unconfirmed = known.final_state == FinalState::Unconfirmed;
             known.final_state.is_final() || (unconfirmed && outcome == FinalOutcome::Unconfirmed)
         };
-        match state.htlc(&self.key(htlc)) {
+        match state.receiving.htlc(&self.key(htlc)) {
             Some(known) => !is_recorded(known),
             None => self.is_ours(htlc),
         }
@@ -184,7 +184,7 @@ impl LinkCore {
     /// Handles LND's report that it failed an HTLC. The failure is proposed to the Raft log only if LND acted on its
     /// own, and not because this link responded with FAIL.
     fn failed_by_lnd(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
-        let known = state.htlc(&self.key(htlc));
+        let known = state.receiving.htlc(&self.key(htlc));
         let on_chain = self
             .stream
             .as_ref()
@@ -214,7 +214,7 @@ impl LinkCore {
     /// Returns whether an undecided HTLC has a resolution that is not in the Raft log yet.
     pub(super) fn has_unrecorded_resolutions(&self, state: &State) -> bool {
         let undecided = |htlc: &HtlcId| {
-            state.htlc(&self.key(*htlc)).is_some_and(|known| known.verdict.is_none() && !known.gone)
+            state.receiving.htlc(&self.key(*htlc)).is_some_and(|known| known.verdict.is_none() && !known.gone)
         };
         self.finals.due.iter().any(|(htlc, due)| !due.repeat && undecided(htlc))
     }

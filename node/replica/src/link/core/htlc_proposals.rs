@@ -6,8 +6,8 @@ use super::stream::HtlcStage;
 use super::{HtlcId, LinkCore, MonotonicMs, PendingProposal, REJECTED_RETRY_MS};
 use mux_raft::machine::command::{HTLCS_PER_ENTRY_MAX, ProposedHtlc};
 use mux_raft::machine::model::Htlc;
-use mux_raft::machine::parts::{CustomRecords, RECORD_BYTES_PER_ENTRY_MAX};
-use mux_raft::machine::reply::HtlcReply;
+use mux_raft::machine::model::parts::{PayerNotes, RECORD_BYTES_PER_ENTRY_MAX};
+use mux_raft::machine::model::reply::HtlcReply;
 use mux_raft::machine::{Command, Reply, State};
 use mux_raft::types::{CircuitKey, Msat};
 use muxd_lightning::htlc::HtlcRequest;
@@ -27,12 +27,12 @@ impl LinkCore {
                 return;
             }
             let (id, node) = (self.fresh_id(), self.config.node);
-            let can_judge = state.can_judge(&node);
+            let can_judge = state.sets().can_judge(&node);
             let (reported, active) = (self.reported_inactive(state), self.active_channels.as_ref());
             let Some(stream) = &mut self.stream else { return };
             let Some(up) = stream.up else { return };
             let (mut batch, mut spans) = (Vec::new(), Vec::new());
-            let (mut later, mut records) = (Vec::new(), Vec::<CustomRecords>::new());
+            let (mut later, mut records) = (Vec::new(), Vec::<PayerNotes>::new());
             while batch.len() < HTLCS_PER_ENTRY_MAX {
                 let Some(htlc) = stream.queue.pop_front() else { break };
                 let Some(entry) = stream.outstanding.get_mut(&htlc) else { continue };
@@ -46,13 +46,12 @@ impl LinkCore {
                 // Without a usable block height, the state machine would reject the HTLC, and it would be retried in a
                 // loop.
                 let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
-                let lacks_height = !can_judge && !entry.on_chain && state.htlc(&key).is_none();
+                let lacks_height = !can_judge && !entry.on_chain && state.receiving.htlc(&key).is_none();
                 if waits || lacks_height || !is_channel_known(active, reported, htlc.chan_id) {
                     later.push(htlc);
                     continue;
                 }
-                let record_bytes: usize =
-                    records.iter().chain([&entry.records]).map(CustomRecords::size).sum();
+                let record_bytes: usize = records.iter().chain([&entry.records]).map(PayerNotes::size).sum();
                 if record_bytes > RECORD_BYTES_PER_ENTRY_MAX {
                     later.push(htlc);
                     break;
@@ -74,7 +73,7 @@ impl LinkCore {
             }
             let (htlcs, proposals) = batch.into_iter().unzip();
             let pending = PendingProposal::Htlcs { stream: number, htlcs };
-            let command = Command::for_htlcs((node, up.session), proposals, records);
+            let command = Command::for_htlcs(node, up.session, proposals, records);
             self.propose_as((id, spans), pending, command);
         }
     }
@@ -153,8 +152,8 @@ impl LinkCore {
 
 /// Builds the `OfferHtlcs` item for a replayed HTLC from its record in the state, without validating it again.
 pub(super) fn recorded_proposal(known: &Htlc, request: &HtlcRequest, state: &State) -> Option<ProposedHtlc> {
-    let invoice = state.invoice(&known.hash)?;
-    let set = state.sets_of(&known.hash).find(|set| set.parts.contains(&known.key))?;
+    let invoice = state.receiving.invoice(&known.hash)?;
+    let set = state.receiving.sets_of(&known.hash).find(|set| set.parts.contains(&known.key))?;
     Some(ProposedHtlc {
         chan_id: known.key.chan_id,
         htlc_id: known.key.htlc_id,

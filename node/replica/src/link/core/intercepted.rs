@@ -8,8 +8,8 @@ use super::{HtlcId, HtlcResponse, LinkCore, LinkOutput, MonotonicMs, ResponseAct
 use crate::link::spans;
 use mux_raft::invariants::precondition;
 use mux_raft::machine::State;
+use mux_raft::machine::model::parts::PayerNotes;
 use mux_raft::machine::model::{FailReason, Htlc, InvoiceKind, TemporaryCause, Verdict};
-use mux_raft::machine::parts::CustomRecords;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogTimeMs, PaymentHash};
 use muxd_lightning::htlc::HtlcRequest;
@@ -82,7 +82,7 @@ impl LinkCore {
             awaits_refusal: false,
             has_fee_waiver: false,
             proposal: None,
-            records: CustomRecords::default(),
+            records: PayerNotes::default(),
             retry_at: 0,
             span: spans::htlc(&self.config.node, &circuit, &hash),
         };
@@ -108,7 +108,7 @@ impl LinkCore {
         let Some(entry) = self.stream.as_ref().and_then(|stream| stream.outstanding.get(&htlc)) else {
             return;
         };
-        match state.htlc(&key) {
+        match state.receiving.htlc(&key) {
             Some(known) if known.hash != entry.hash => {
                 tracing::error!(
                     circuit_key = %key, payment_hash = %entry.hash, known_payment_hash = %known.hash,
@@ -127,10 +127,10 @@ impl LinkCore {
     /// Matches an HTLC with channel id 0 by its payment hash and index. After a restart, LND reports that id for a
     /// closed channel that was still pending when LND began to watch it (contractcourt/chain_watcher.go).
     fn advance_without_channel(&mut self, htlc: HtlcId, hash: PaymentHash, state: &State, now: MonotonicMs) {
-        let decided = state.invoice(&hash).filter(|invoice| invoice.state.is_decided());
+        let decided = state.receiving.invoice(&hash).filter(|invoice| invoice.state.is_decided());
         let mut parts = decided.iter().flat_map(|invoice| &invoice.set).flat_map(|set| &set.parts);
         let key = parts.find(|key| key.node == self.config.node && key.htlc_id == htlc.htlc_id);
-        if let Some(known) = key.and_then(|key| state.htlc(key)) {
+        if let Some(known) = key.and_then(|key| state.receiving.htlc(key)) {
             self.advance_known(htlc, known, state, now);
         }
     }
@@ -144,7 +144,7 @@ impl LinkCore {
         let verdict = if planted(Mutant::SettleUndecided) { Some(Verdict::Settle) } else { known.verdict };
         match verdict {
             Some(Verdict::Settle) if stream.barrier_passed || stream.degraded => {
-                let Some(invoice) = state.invoice(&known.hash) else {
+                let Some(invoice) = state.receiving.invoice(&known.hash) else {
                     if std::mem::replace(&mut entry.stage, HtlcStage::Held) != HtlcStage::Held {
                         tracing::error!(
                             circuit_key = %known.key, payment_hash = %known.hash,
@@ -308,7 +308,7 @@ impl LinkCore {
 
 /// Returns whether every HTLC that an earlier cluster may have decided has expired.
 pub(super) fn is_lost_log_over(state: &State) -> bool {
-    state.restored().is_none_or(|restored| {
+    state.restore.restored().is_none_or(|restored| {
         restored.closed && state.time_ms() >= restored.closes_at_ms.saturating_add(LOST_HTLCS_LAST_MS)
     })
 }

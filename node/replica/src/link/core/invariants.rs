@@ -67,7 +67,7 @@ impl LinkCore {
     pub(super) fn may_answer(&self, htlc: HtlcId, action: &ResponseAction, state: &State) -> bool {
         let Some(stream) = &self.stream else { return true };
         let Some(entry) = stream.outstanding.get(&htlc) else { return true };
-        let recorded = state.htlc(&self.key(htlc)).map(|known| known.verdict);
+        let recorded = state.receiving.htlc(&self.key(htlc)).map(|known| known.verdict);
         let may_leave = stream.barrier_passed && !entry.on_chain;
         match (action, recorded) {
             // The state lacks an archived HTLC.

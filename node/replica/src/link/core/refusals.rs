@@ -1,17 +1,18 @@
 //! Records in the Raft log that an HTLC is refused, before the link gives it up for a reason that can pass.
 //!
-//! [`mux_raft::machine::refusals`] explains why. The refusals are part of the periodic link report, so a flood of HTLCs
+//! [`mux_raft::machine::receiving::refusals`] explains why. The refusals are part of the periodic link report, so a flood of HTLCs
 //! adds no entry to the Raft log. Until its refusal is applied, an HTLC is held.
 
 use super::{HtlcId, LinkCore};
 use mux_raft::machine::State;
-use mux_raft::machine::refusals::{REFUSALS_PER_ENTRY_MAX, RefusedHtlc};
+use mux_raft::machine::receiving::refusals::{REFUSALS_PER_ENTRY_MAX, RefusedHtlc};
 use muxd_front_node::ReplayScope;
 
 impl LinkCore {
     /// Returns whether an HTLC that the state lacks may be given up now. If not, the next link report refuses it.
     pub(super) fn ensure_refused(&mut self, htlc: HtlcId, state: &State) -> bool {
-        let is_needed = self.backend.replays == ReplayScope::AnyHtlc && !state.is_refused(&self.key(htlc));
+        let is_needed =
+            self.backend.replays == ReplayScope::AnyHtlc && !state.receiving.is_refused(&self.key(htlc));
         let Some(entry) = self.stream.as_mut().and_then(|stream| stream.outstanding.get_mut(&htlc)) else {
             return false;
         };

@@ -94,9 +94,14 @@ impl LinkCore {
         let node = self.config.node;
         // Also consider the node's own tip: LND fails replayed HTLCs based on its own block height, and the height in
         // the Raft log does not advance without a quorum.
-        let Some(height) = state.height_for(&node).max(self.tip.map(|tip| tip.height)) else { return };
-        let endangered: Vec<_> =
-            state.unresolved_htlcs(&node).filter(|htlc| self.is_endangered(htlc, height, state)).collect();
+        let Some(height) = state.nodes().height_for(&node).max(self.tip.map(|tip| tip.height)) else {
+            return;
+        };
+        let endangered: Vec<_> = state
+            .receiving
+            .unresolved_htlcs(&node)
+            .filter(|htlc| self.is_endangered(htlc, height, state))
+            .collect();
         // `endangered` is sorted by circuit key.
         self.rescue.alarmed.retain(|key, _| endangered.binary_search_by(|htlc| htlc.key.cmp(key)).is_ok());
         let mut to_close = Vec::new();
@@ -107,7 +112,7 @@ impl LinkCore {
                 self.outputs.push_back(LinkOutput::Alarm { key, hash, incoming_expiry, height, remedy });
             }
             if remedy == RescueRemedy::Close
-                && let Some(invoice) = state.invoice(&hash)
+                && let Some(invoice) = state.receiving.invoice(&hash)
             {
                 let (secret, preimage) = (invoice.secret.clone(), invoice.preimage.clone());
                 let htlc = EndangeredHtlc { htlc_id: key.htlc_id, hash, secret, preimage };
@@ -139,7 +144,7 @@ impl LinkCore {
             return blocks_left > 0;
         }
         let is_connected = self.active_channels.as_ref().is_some_and(|all| all.contains(&htlc.key.chan_id));
-        let decided_at_ms = state.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
+        let decided_at_ms = state.receiving.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
         // Without a quorum, log time stalls and the decision would look recent forever.
         let is_recent = self.quorum && state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
         rescue::is_due((close_height, htlc.incoming_expiry), height, is_connected && is_recent)
@@ -151,8 +156,8 @@ impl LinkCore {
         }
         let logged = std::mem::take(&mut self.rescue.held_on_chain);
         let is_held_on_chain =
-            |htlc: &&Htlc| htlc.on_chain && htlc.verdict.is_none() && state.is_committed(&htlc.hash);
-        for htlc in state.unresolved_htlcs(&self.config.node).filter(is_held_on_chain) {
+            |htlc: &&Htlc| htlc.on_chain && htlc.verdict.is_none() && state.sets().is_committed(&htlc.hash);
+        for htlc in state.receiving.unresolved_htlcs(&self.config.node).filter(is_held_on_chain) {
             self.rescue.held_on_chain.insert(htlc.key);
             if !logged.contains(&htlc.key) {
                 tracing::warn!(
@@ -204,7 +209,7 @@ impl LinkCore {
 
     fn report_on_chain(&mut self, state: &State, now: MonotonicMs) {
         let is_unreported = |htlc: &Htlc| !htlc.on_chain && !htlc.final_state.is_final();
-        self.rescue.unreported.retain(|key, _| state.htlc(key).is_some_and(is_unreported));
+        self.rescue.unreported.retain(|key, _| state.receiving.htlc(key).is_some_and(is_unreported));
         let Some(stream) = &self.stream else { return };
         let Some(up) = stream.up else { return };
         if self.rescue.unreported.is_empty() || !self.quorum || now < self.rescue.report_at {

@@ -5,10 +5,10 @@ use super::intercepted::LOOK_AGAIN_MS;
 use super::stream::HtlcStage;
 use super::{HtlcId, LinkCore, LinkOutput, MonotonicMs, ResponseAction};
 use mux_raft::machine::State;
-use mux_raft::machine::archive::ArchivedInvoice;
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::Verdict;
-use mux_raft::machine::parts::{CustomRecords, RECORD_BYTES_PER_ENTRY_MAX};
+use mux_raft::machine::model::archive::ArchivedInvoice;
+use mux_raft::machine::model::parts::{PayerNotes, RECORD_BYTES_PER_ENTRY_MAX};
 use muxd_lightning::screen::{ScreenContext, Screened};
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ pub(crate) enum ScreenResult {
     /// The HTLC paid a finished invoice, so its recorded decision applies.
     Archived(Box<ArchivedInvoice>),
     /// The HTLC is not in the archive, and was validated with this result. The records are the payer's.
-    Screened(Screened, CustomRecords),
+    Screened(Screened, PayerNotes),
     /// The HTLC is for a hold invoice, which this front node cannot carry.
     Barred,
     /// The HTLC is valid, because its channel's inbound discount covers the missing part of the hint's fee.
-    Discounted(Box<ProposedHtlc>, CustomRecords),
+    Discounted(Box<ProposedHtlc>, PayerNotes),
     /// The HTLC lacks a part of the hint's fee, and LND did not return its channel's policy in time.
     DiscountUnknown,
 }
@@ -33,7 +33,7 @@ impl LinkCore {
         let Some(entry) = self.stream.as_mut().and_then(|stream| stream.outstanding.get_mut(&htlc)) else {
             return;
         };
-        let front = state.front_node(&self.config.node);
+        let front = state.cluster.front_node(&self.config.node);
         let policy = front.and_then(|front| front.policy_of(entry.request.outgoing_requested_chan_id));
         let Some(policy) = policy else {
             // The scid is in the virtual range, but this cluster never announced it for this node.
@@ -41,7 +41,7 @@ impl LinkCore {
             return;
         };
         // Validation needs the block height, and so does the failure message of a rejection.
-        let height = state.height_for(&self.config.node);
+        let height = state.nodes().height_for(&self.config.node);
         if height.is_none() && !entry.on_chain {
             entry.stage = HtlcStage::Waiting;
             return;
@@ -68,7 +68,7 @@ impl LinkCore {
 
     fn judge(&mut self, number: u64, htlc: HtlcId, result: ScreenResult, state: &State, now: MonotonicMs) {
         // A replay of an HTLC that the state has is accepted work.
-        let is_below_floor = !state.takes_new_work() && state.htlc(&self.key(htlc)).is_none();
+        let is_below_floor = !state.takes_new_work() && state.receiving.htlc(&self.key(htlc)).is_none();
         let Some(stream) = &mut self.stream else { return };
         let Some(entry) = stream.outstanding.get_mut(&htlc) else { return };
         if entry.stage != HtlcStage::Screening(number) {
@@ -160,7 +160,7 @@ impl LinkCore {
     }
 
     fn not_ours(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
-        let known = state.htlc(&self.key(htlc)).is_some();
+        let known = state.receiving.htlc(&self.key(htlc)).is_some();
         let Some(stream) = &mut self.stream else { return };
         let Some(entry) = stream.outstanding.get_mut(&htlc) else { return };
         let (request, is_first) = (Arc::clone(&entry.request), entry.is_first);

@@ -4,7 +4,7 @@ use super::htlc_proposals::HTLCS_IN_FLIGHT_MAX;
 use super::stream::{ActiveSession, HtlcStage};
 use super::{HtlcId, LinkCore, LinkOutput, MonotonicMs, PendingProposal, REJECTED_RETRY_MS};
 use mux_raft::consensus::Committed;
-use mux_raft::machine::extension::CommandExtension;
+use mux_raft::machine::command::CommandExtension;
 use mux_raft::machine::model::{FrontNode, HEIGHT_FRESH_MS};
 use mux_raft::machine::{Command, Rejection, Reply, State};
 use mux_raft::types::LogTimeMs;
@@ -24,7 +24,7 @@ impl LinkCore {
         if state.applied().index < up.index {
             return;
         }
-        let session = state.front_node(&self.config.node).and_then(|front| front.session.as_ref());
+        let session = state.cluster.front_node(&self.config.node).and_then(|front| front.session.as_ref());
         match session {
             Some(session) if session.id == up.session && session.owner == me => {
                 self.report_due |= session.confirmed_term < state.applied().term;
@@ -37,7 +37,7 @@ impl LinkCore {
     }
 
     pub(super) fn pump_session(&mut self, state: &State, now: MonotonicMs) {
-        let front = state.front_node(&self.config.node);
+        let front = state.cluster.front_node(&self.config.node);
         if self.stream.as_ref().is_none_or(|stream| stream.unchecked) {
             self.pump_link_down(front, now);
             return;
@@ -156,8 +156,11 @@ impl LinkCore {
     /// Returns the channels that have HTLCs and are not known to be active. No channel is active until LND has listed
     /// them.
     fn inactive_channels(&self, state: &State) -> Vec<u64> {
-        let recorded =
-            state.unresolved_htlcs(&self.config.node).filter(|htlc| !htlc.gone).map(|htlc| htlc.key.chan_id);
+        let recorded = state
+            .receiving
+            .unresolved_htlcs(&self.config.node)
+            .filter(|htlc| !htlc.gone)
+            .map(|htlc| htlc.key.chan_id);
         let outstanding =
             self.stream.iter().flat_map(|stream| stream.outstanding.keys()).map(|htlc| htlc.chan_id);
         let channels: BTreeSet<u64> = recorded.chain(outstanding).collect();
@@ -168,7 +171,7 @@ impl LinkCore {
     /// Returns the inactive channels that the Raft log records for this stream's session.
     pub(super) fn reported_inactive<'s>(&self, state: &'s State) -> Option<&'s BTreeSet<u64>> {
         let up = self.stream.as_ref().and_then(|stream| stream.up)?;
-        let session = state.front_node(&self.config.node).and_then(|front| front.session.as_ref())?;
+        let session = state.cluster.front_node(&self.config.node).and_then(|front| front.session.as_ref())?;
         (session.id == up.session).then_some(&session.inactive_channels)
     }
 
@@ -192,7 +195,7 @@ impl LinkCore {
     }
 
     fn report_is_redundant(&self, state: &State) -> bool {
-        let recorded = state.front_node(&self.config.node).and_then(|front| front.tip);
+        let recorded = state.cluster.front_node(&self.config.node).and_then(|front| front.tip);
         let (Some(tip), Some(recorded)) = (self.tip, recorded) else { return false };
         let age_ms = state.time_ms().saturating_sub(recorded.confirmed_at_ms);
         let same = (recorded.height, recorded.hash, recorded.synced) == (tip.height, tip.hash, tip.synced);

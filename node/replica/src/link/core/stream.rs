@@ -2,7 +2,7 @@ use super::verification::{StaleForwards, UnverifiedHtlcs};
 use super::{HtlcId, MonotonicMs};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::ProposedHtlc;
-use mux_raft::machine::parts::CustomRecords;
+use mux_raft::machine::model::parts::PayerNotes;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogIndex, PaymentHash, SessionId};
 use muxd_front_node::{DeliveryOrder, NewHtlcTracker};
@@ -88,7 +88,7 @@ pub(super) struct OutstandingHtlc {
     /// The HTLC's entry for the `OfferHtlcs` command.
     pub(super) proposal: Option<Box<ProposedHtlc>>,
     /// The payer's custom records, which are proposed with the HTLC.
-    pub(super) records: CustomRecords,
+    pub(super) records: PayerNotes,
     /// Earliest time for the next attempt to propose the HTLC or to look it up in the archive.
     pub(super) retry_at: MonotonicMs,
     /// The tracing span from the delivery to the response.

@@ -17,10 +17,10 @@ use super::{
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::command::{COMMAND_FORMAT, ChainTip, ProposedHtlc};
+use mux_raft::machine::model::parts::PayerNotes;
 use mux_raft::machine::model::{
     FailReason, FrontNodePolicy, InvoiceKind, InvoiceState, InvoiceTerms, Settings, Verdict,
 };
-use mux_raft::machine::parts::CustomRecords;
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId};
 use muxd_front_node::ChannelSnapshot;
@@ -159,7 +159,7 @@ struct CoreFixture {
     round_trips: Vec<u64>,
     proposed: Vec<Command>,
     /// The custom records in every onion.
-    records: CustomRecords,
+    records: PayerNotes,
     discount: Discount,
     /// The lookup result for each HTLC index. HTLCs without an entry are pending.
     looked_up: BTreeMap<u64, HtlcStatus>,
@@ -212,7 +212,7 @@ impl CoreFixture {
             keep_round_trips: false,
             round_trips: Vec::new(),
             proposed: Vec::new(),
-            records: CustomRecords::default(),
+            records: PayerNotes::default(),
             discount: Discount::Covers,
             looked_up: BTreeMap::new(),
             others_pending: BTreeSet::new(),
@@ -330,7 +330,7 @@ impl CoreFixture {
                 LinkOutput::Screen { number, htlc, request, context, .. } => {
                     let key = CircuitKey { node: NODE, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
                     let cell = self.log.state();
-                    let tip = cell.read(|state| *state.archive_tip());
+                    let tip = cell.read(|state| *state.books.archive_tip());
                     let result = match cell.archive().invoice_of(&tip, &key).unwrap() {
                         Some(archived) => ScreenResult::Archived(Box::new(archived)),
                         None => self.screen(&request, &context),
@@ -433,7 +433,7 @@ impl CoreFixture {
     }
 
     fn verdict(&self, index: u64) -> Option<Verdict> {
-        self.log.state().read(|state| state.verdict(&key(index)))
+        self.log.state().read(|state| state.receiving.verdict(&key(index)))
     }
 
     fn htlc_proposals(&self) -> usize {

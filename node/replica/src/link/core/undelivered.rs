@@ -31,12 +31,12 @@ impl LinkCore {
         }
         let is_open = |htlc: &HtlcId| {
             let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
-            state.htlc(&key).is_some_and(|known| !known.final_state.is_final())
+            state.receiving.htlc(&key).is_some_and(|known| !known.final_state.is_final())
         };
         stream.answered.retain(is_open);
         stream.missed.retain(|htlc, _| is_open(htlc));
         let active = self.active_channels.as_ref();
-        let unresolved = state.unresolved_htlcs(&node).filter(|htlc| !htlc.on_chain);
+        let unresolved = state.receiving.unresolved_htlcs(&node).filter(|htlc| !htlc.on_chain);
         for known in unresolved {
             let htlc = HtlcId::from(known.key);
             // Only active channels count: LND delivers the HTLCs of an offline peer when that peer reconnects.

@@ -303,7 +303,7 @@ impl LinkCore {
 
     /// Decides whether to respond now to an HTLC that LND replayed although it is already resolved.
     pub(super) fn stale_action(&self, htlc: HtlcId, request: &HtlcRequest, state: &State) -> StaleHtlcAction {
-        let height = state.height_for(&self.config.node).unwrap_or(0);
+        let height = state.nodes().height_for(&self.config.node).unwrap_or(0);
         let deadline = u32::try_from(request.auto_fail_height).unwrap_or(0);
         let busy = self.stream.as_ref().and_then(|stream| stream.numbers.is_busy(htlc.chan_id));
         if height.saturating_add(DEADLINE_SLACK_BLOCKS) >= deadline {

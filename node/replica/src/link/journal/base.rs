@@ -59,7 +59,7 @@ async fn write(
     let (consensus, copy) = (&source.consensus, client.append_log(AppendLogRequest::default()).await?);
     // A generation's first entries withdraw the copy's base.
     let writer = log_position(&copy, key).map(|(generation, _)| generation);
-    if !copy.needs_base || writer != Some(consensus.state().read(State::generation)) {
+    if !copy.needs_base || writer != Some(consensus.state().read(|state| state.restore.generation())) {
         return Ok(POLL);
     }
     consensus.read_barrier().await?;

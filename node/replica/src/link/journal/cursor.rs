@@ -23,7 +23,7 @@ pub(super) struct Cursor {
 impl Cursor {
     /// Returns the position after an event that the state has.
     pub(super) fn at(after: u64, state: &State) -> Self {
-        Self { generation: state.generation(), after, time_ms: state.time_ms() }
+        Self { generation: state.restore.generation(), after, time_ms: state.time_ms() }
     }
 
     pub(super) fn encode(self, key: &JournalKey) -> Bytes {
@@ -49,12 +49,13 @@ impl Cursor {
 
     /// Returns whether this cursor of a copy of the Raft log is beyond the state's last entry.
     pub(super) fn is_beyond_log(self, state: &State) -> bool {
-        self.generation == state.generation() && self.after > state.applied().index
+        self.generation == state.restore.generation() && self.after > state.applied().index
     }
 
     /// Returns whether the state has the event of this cursor of a receipt journal, or is of another generation. Blocks.
     pub(super) fn has_its_event(self, cell: &StateCell) -> Result<bool, ArchiveUnreadable> {
-        let (generation, last) = cell.read(|state| (state.generation(), state.event_sequence()));
+        let (generation, last) =
+            cell.read(|state| (state.restore.generation(), state.receiving.event_sequence()));
         Ok(self.generation != generation
             || self.fits(last, cell.list_events(self.after.saturating_sub(1), 1)?.first()))
     }
@@ -74,12 +75,12 @@ pub fn lacked_event_ms(
     key: &JournalKey,
 ) -> Result<Option<LogTimeMs>, ArchiveUnreadable> {
     let is_earlier =
-        |cursor: &Cursor| cursor.generation == state.generation() && cursor.time_ms < state.time_ms();
+        |cursor: &Cursor| cursor.generation == state.restore.generation() && cursor.time_ms < state.time_ms();
     let Some(cursor) = Cursor::decode(cursor, key).filter(is_earlier) else { return Ok(None) };
     let before = cursor.after.saturating_sub(1);
-    let archived = archive.events_after(state.archive_tip(), before, 1)?;
-    let event = archived.first().or_else(|| state.events_after(before).next());
-    Ok((!cursor.fits(state.event_sequence(), event)).then_some(cursor.time_ms))
+    let archived = archive.events_after(state.books.archive_tip(), before, 1)?;
+    let event = archived.first().or_else(|| state.receiving.events_after(before).next());
+    Ok((!cursor.fits(state.receiving.event_sequence(), event)).then_some(cursor.time_ms))
 }
 
 /// Returns the log time from which a journal with this cursor has its newest head, if a cluster with this seed wrote it.

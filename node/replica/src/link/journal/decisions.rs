@@ -62,6 +62,7 @@ impl DecisionSource {
     fn decided<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a Htlc> {
         let node = self.receipts.node;
         state
+            .receiving
             .unresolved_htlcs(&node)
             .filter(|htlc| htlc.verdict == Some(Verdict::Settle))
             .collect::<Vec<_>>()

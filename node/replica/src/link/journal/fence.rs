@@ -89,7 +89,8 @@ pub(in crate::link) fn generation_source(source: &ReceiptSource) -> Option<Gener
     Some(Arc::new(move || {
         // The token never changes once the replica has a state.
         let token = known.get().copied().or_else(|| {
-            let token = consensus.state().read(|state| has_state(state).then(|| state.fence_token()))?;
+            let token =
+                consensus.state().read(|state| has_state(state).then(|| state.restore.fence_token()))?;
             Some(*known.get_or_init(|| token))
         });
         Generation { seed, token: token.unwrap_or_default() }
@@ -128,7 +129,8 @@ pub(super) async fn ask_fence(
         (&*source.consensus, &source.verdicts, source.consensus.state().suspension());
     let mut applied = consensus.state().watch();
     while !consensus.state().read(has_state) && applied.changed().await.is_ok() {}
-    let (time_ms, has_fenced) = consensus.state().read(|state| (state.time_ms(), state.has_fenced_a_proxy()));
+    let (time_ms, has_fenced) =
+        consensus.state().read(|state| (state.time_ms(), state.restore.has_fenced_a_proxy()));
     let own = suspension.get();
     let request = CheckFenceRequest {
         log_time_ms: if consensus.suspension().is_some() { 0 } else { time_ms },

@@ -8,8 +8,8 @@ use super::fence::{FenceView, ask_fence};
 use super::{JournalError, JournalView, ReceiptSource};
 use mux_proto::mux::proxy::v1::{CheckFenceRequest, FenceStatus, SealedRecord, fence_status::Verdict};
 use mux_raft::backup::{BasePiece, LogChunk};
-use mux_raft::machine::history::Head;
-use mux_raft::machine::receipt::JournalRecord;
+use mux_raft::machine::restore::history::Head;
+use mux_raft::machine::restore::receipt::JournalRecord;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::suspension::MarkCause;
 use mux_raft::types::NodePubkey;
@@ -173,7 +173,8 @@ impl Comparer<'_> {
                     .flat_map(|tails| tails.heads),
             );
         }
-        let (generation, is_used) = cell.read(|state| (state.generation(), state.has_used(&source.node)));
+        let (generation, is_used) =
+            cell.read(|state| (state.restore.generation(), state.has_used(&source.node)));
         // A restored cluster reads the journals of other generations instead, and one that an operator has resumed ignores them.
         let counts = |head: &&Head| {
             head.origin.generation == generation || (is_used && generation == 0 && revision == 0)
@@ -195,8 +196,10 @@ impl Comparer<'_> {
             source.consensus.unconfirmed_read_barrier().await?;
         }
         if let Some(head) = lacking() {
-            let (alias, date) =
-                (self.alias, format_ms(cell.read(|state| state.calendar().date(head.origin.time_ms))));
+            let (alias, date) = (
+                self.alias,
+                format_ms(cell.read(|state| state.cluster.calendar().date(head.origin.time_ms))),
+            );
             let reason = format!(
                 "this cluster's data is outdated: the proxy of {alias} has records of {date}, which the replicas lack"
             );

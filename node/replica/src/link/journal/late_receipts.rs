@@ -9,10 +9,11 @@ use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, journal_gap::Kind};
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::backup::{ABANDONED_BRANCH, OVERLAP_MS};
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::history::Head;
 use mux_raft::machine::model::{Invoice, InvoiceState};
-use mux_raft::machine::receipt::{JournalRecord, Receipt, RecordOrigin};
-use mux_raft::machine::recovery::{
+use mux_raft::machine::restore::history::Head;
+use mux_raft::machine::restore::history::RecordOrigin;
+use mux_raft::machine::restore::receipt::{JournalRecord, Receipt};
+use mux_raft::machine::restore::{
     MAY_LACK_INTERNAL, PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand, RestoreGap,
 };
 use mux_raft::machine::{ArchiveUnreadable, Command, State};
@@ -61,8 +62,10 @@ pub(super) struct LateReader<'a> {
 impl<'a> LateReader<'a> {
     /// Returns `None` unless version 0.9.0 or later has restored the cluster.
     pub(super) fn new(source: &'a ReceiptSource, client: &'a LndClient) -> Option<Self> {
-        let (parent, generation) =
-            source.consensus.state().read(|state| Some((state.parent_origin()?, state.generation())))?;
+        let (parent, generation) = source
+            .consensus
+            .state()
+            .read(|state| Some((state.restore.parent_origin()?, state.restore.generation())))?;
         let (held, causes, unknown_nodes) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         Some(Self { source, client, parent, generation, held, causes, unknown_nodes })
     }
@@ -84,11 +87,11 @@ impl<'a> LateReader<'a> {
         for htlcs in held.chunks(PENDING_PER_ENTRY_MAX) {
             self.propose(RecoveryCommand::NotePending { node, htlcs: htlcs.to_vec() }).await?;
         }
-        if !consensus.state().read(|state| state.awaits_journal(&node)) {
+        if !consensus.state().read(|state| state.restore.awaits_journal(&node)) {
             return self.check_fenced_settles(&status).await;
         }
         let can_bypass = self.source.can_bypass;
-        let date_ms = consensus.state().read(|state| state.calendar().date(self.parent.time_ms));
+        let date_ms = consensus.state().read(|state| state.cluster.calendar().date(self.parent.time_ms));
         let matters = |gap: &&JournalGap| {
             gap_matters(gap, since_ms, can_bypass) || is_late_bootstrap(gap, date_ms, can_bypass)
         };
@@ -132,10 +135,11 @@ impl<'a> LateReader<'a> {
         let node = self.source.node;
         let (alias, to_ms) = self.source.consensus.state().read(|state| {
             let former = state
+                .restore
                 .restore_gaps()
                 .iter()
-                .rfind(|gap| gap.node == Some(node) && state.awaits_journal(&node));
-            let alias = state.front_node(&node).map(|front| front.alias.clone()).unwrap_or_default();
+                .rfind(|gap| gap.node == Some(node) && state.restore.awaits_journal(&node));
+            let alias = state.cluster.front_node(&node).map(|front| front.alias.clone()).unwrap_or_default();
             (alias, former.map_or_else(|| state.time_ms(), |former| former.to_ms))
         });
         let from_ms = self.parent.time_ms;
@@ -158,12 +162,12 @@ impl<'a> LateReader<'a> {
         let read = move |cell: &StateCell| {
             let mut known = cell.read(|state| KnownHtlcs::in_memory(state, node));
             known
-                .add_archived(&**cell.archive(), &cell.read(|state| *state.archive_tip()), since_ms)
+                .add_archived(&**cell.archive(), &cell.read(|state| *state.books.archive_tip()), since_ms)
                 .map(|()| known)
         };
         let mut known = self.source.look_up(read).await?;
         known.proposed.extend(self.held.keys());
-        known.height = self.source.consensus.state().read(State::backup_height);
+        known.height = self.source.consensus.state().read(|state| state.restore.backup_height());
         let may_note = self.source.consensus.state().read(State::takes_new_work);
         let unexplained = known.explain_node(self.client).await;
         let Some(unexplained) = unexplained.filter(|all| may_note || all.is_empty()) else {
@@ -220,7 +224,7 @@ impl<'a> LateReader<'a> {
                 self.source
                     .consensus
                     .state()
-                    .read(|state| unknown.retain(|node, _| !state.is_known_to_restore(node)));
+                    .read(|state| unknown.retain(|node, _| !state.restore.is_known_to_restore(node)));
                 self.unknown_nodes.append(&mut unknown);
                 if cluster.has_gaps && cluster.origin.generation != self.parent.generation {
                     self.causes.insert("an earlier restore had gaps");
@@ -228,7 +232,7 @@ impl<'a> LateReader<'a> {
                 return None;
             }
             JournalRecord::Voided(origin) if origin.generation > self.parent.generation => {
-                if !self.source.consensus.state().read(State::has_voided_earlier_invoices) {
+                if !self.source.consensus.state().read(|state| state.restore.has_voided_earlier_invoices()) {
                     self.causes.insert("an earlier restore has canceled the open invoices");
                 }
                 return None;
@@ -285,9 +289,9 @@ fn causes_since_restore(found: &BTreeSet<&'static str>, gaps: &[JournalGap]) -> 
 
 /// Returns whether the cluster may never have read a receipt of this payment from the node's journal.
 fn may_be_unread(state: &State, node: NodePubkey, invoice: &Invoice) -> bool {
-    state.awaits_journal(&node)
-        || state.awaits_check(&node)
-        || state.unaccepted_fenced_payments(node).any(|(hash, _)| *hash == invoice.hash)
+    state.restore.awaits_journal(&node)
+        || state.restore.awaits_check(&node)
+        || state.sets().unaccepted_fenced_payments(node).any(|(hash, _)| *hash == invoice.hash)
 }
 
 /// Decides whether the cluster needs an invoice's receipt, and whether no other invoice has its indexes.
@@ -298,7 +302,7 @@ fn judge(cell: &StateCell, node: NodePubkey, invoice: &Invoice) -> Result<Receip
     };
     match cell.find_invoice(&invoice.hash)? {
         Some(known) if is_recorded(&known.invoice) => return Ok(ReceiptUse::Skip),
-        None if cell.read(|state| state.may_have_pruned(invoice)) => {
+        None if cell.read(|state| state.books.may_have_pruned(invoice)) => {
             let may_be_missing =
                 invoice.state.is_decided() && cell.read(|state| may_be_unread(state, node, invoice));
             return Ok(if may_be_missing { ReceiptUse::Report } else { ReceiptUse::Skip });

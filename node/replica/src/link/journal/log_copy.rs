@@ -44,6 +44,7 @@ pub(super) fn owns_link(source: &ReceiptSource) -> bool {
     let me = source.consensus.status().borrow().id;
     source.consensus.state().read(|state| {
         state
+            .cluster
             .front_node(&source.node)
             .and_then(|front| front.session.as_ref())
             .is_some_and(|session| session.owner == me)
@@ -140,8 +141,9 @@ impl LogWriter<'_> {
             return Ok(());
         }
         consensus.read_barrier().await?;
-        let (generation, applied, time_ms) =
-            consensus.state().read(|state| (state.generation(), state.applied().index, state.time_ms()));
+        let (generation, applied, time_ms) = consensus
+            .state()
+            .read(|state| (state.restore.generation(), state.applied().index, state.time_ms()));
         let stored = log_position(&first, self.key).filter(|(own, _)| *own == generation);
         let mut last = stored.map_or(0, |(_, last)| last);
         if last > applied {

@@ -11,8 +11,8 @@ use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_raft::archive::{Archive, InvoiceOrder};
 use mux_raft::machine::model::InvoiceState;
-use mux_raft::machine::receipt::Receipt;
-use mux_raft::machine::recovery::PendingHtlc;
+use mux_raft::machine::restore::PendingHtlc;
+use mux_raft::machine::restore::receipt::Receipt;
 use mux_raft::machine::{ArchiveTip, ArchiveUnreadable, State};
 use mux_raft::types::{BlockHeight, LogTimeMs, NodePubkey};
 use muxd_front_node::{LndClient, LndError, NodeKind};
@@ -53,8 +53,9 @@ pub struct KnownHtlcs {
 
 impl KnownHtlcs {
     pub fn in_memory(state: &State, node: NodePubkey) -> Self {
-        let recorded = state.htlcs_of(&node).map(|htlc| (htlc.key.chan_id, htlc.key.htlc_id)).collect();
-        let height = state.front_node(&node).and_then(|front| front.tip).map_or(0, |tip| tip.height);
+        let recorded =
+            state.receiving.htlcs_of(&node).map(|htlc| (htlc.key.chan_id, htlc.key.htlc_id)).collect();
+        let height = state.cluster.front_node(&node).and_then(|front| front.tip).map_or(0, |tip| tip.height);
         Self { node, recorded, proposed: BTreeSet::new(), anchors: BTreeMap::new(), height }
     }
 

@@ -10,7 +10,7 @@ use mux_proto::mux::proxy::v1::{
     CheckFenceRequest, UpdateJournalRequest, fence_status::Verdict, journal_gap::Kind,
 };
 use mux_raft::machine::Command;
-use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand};
+use mux_raft::machine::restore::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand};
 use mux_raft::types::PaymentHash;
 use muxd_front_node::{LndClient, NodeKind};
 
@@ -20,7 +20,7 @@ const CURSOR_BYTES_MAX: usize = 64;
 /// Returns the payments that a fenced replica could settle through this endpoint, and that this cluster has not accepted.
 pub(super) fn due_withdrawals(source: &ReceiptSource, client: &LndClient) -> Vec<PaymentHash> {
     source.consensus.state().read(|state| {
-        let payments = state.unaccepted_fenced_payments(source.node);
+        let payments = state.sets().unaccepted_fenced_payments(source.node);
         // Another endpoint of the node does not have the receipt of such a settle.
         let here = payments.filter(|(_, proxy)| !source.can_bypass || *proxy == client.endpoint());
         here.map(|(hash, _)| *hash).collect()
@@ -47,9 +47,9 @@ pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<
         status.iter().flat_map(|status| &status.gaps).any(|gap| gap.kind() == Kind::FencedSettle);
     let is_unread = has_fenced_settle
         || (status.is_none() && !withdrawn.is_empty())
-        || consensus
-            .state()
-            .read(|state| state.awaits_journal(&node) || state.has_journal_changed(&node, cursor.as_ref()));
+        || consensus.state().read(|state| {
+            state.restore.awaits_journal(&node) || state.restore.has_journal_changed(&node, cursor.as_ref())
+        });
     match (LateReader::new(source, client).filter(|_| is_unread), &status) {
         (Some(reader), Some(status)) => reader.read(status).await?,
         // Another endpoint may have the journal.
@@ -59,13 +59,12 @@ pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<
     for hashes in withdrawn.chunks(PENDING_PER_ENTRY_MAX) {
         propose(RecoveryCommand::FinishWithdrawal { node, hashes: hashes.to_vec() }).await?;
     }
-    if !consensus.state().read(|state| state.awaits_check(&node)) {
+    if !consensus.state().read(|state| state.restore.awaits_check(&node)) {
         return Ok(());
     }
-    if consensus
-        .state()
-        .read(|state| state.has_gap_at(&node) || state.has_journal_changed(&node, cursor.as_ref()))
-    {
+    if consensus.state().read(|state| {
+        state.restore.has_gap_at(&node) || state.restore.has_journal_changed(&node, cursor.as_ref())
+    }) {
         let pending: Vec<_> = client.list_channels_patiently().await?.iter().flat_map(held_htlcs).collect();
         for htlcs in pending.chunks(PENDING_PER_ENTRY_MAX) {
             propose(RecoveryCommand::NotePending { node, htlcs: htlcs.to_vec() }).await?;

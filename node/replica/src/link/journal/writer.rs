@@ -14,7 +14,7 @@ use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJournalRequest};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::model::{Event, EventKind, Invoice, InvoiceKind, InvoiceState};
-use mux_raft::machine::receipt::{ClusterRecord, JournalRecord, Receipt};
+use mux_raft::machine::restore::receipt::{ClusterRecord, JournalRecord, Receipt};
 use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{NodePubkey, PaymentHash, SessionId};
 use muxd_front_node::{LndClient, LoggedErrors};
@@ -49,10 +49,9 @@ pub(in crate::link) async fn keep_journal(
     loop {
         source.until_compared().await;
         let session = own_session(source);
-        let (awaits_check, awaits_journal) = source
-            .consensus
-            .state()
-            .read(|state| (state.awaits_check(&source.node), state.awaits_journal(&source.node)));
+        let (awaits_check, awaits_journal) = source.consensus.state().read(|state| {
+            (state.restore.awaits_check(&source.node), state.restore.awaits_journal(&source.node))
+        });
         let needs_check =
             awaits_check || awaits_journal || !restore_check::due_withdrawals(source, client).is_empty();
         let is_due = Instant::now() >= due || awaits_check || session != tried_session;
@@ -94,8 +93,8 @@ pub(in crate::link) async fn keep_journal(
 fn own_session(source: &ReceiptSource) -> Option<SessionId> {
     let me = source.consensus.status().borrow().id;
     source.consensus.state().read(|state| {
-        let session = state.front_node(&source.node)?.session.as_ref()?;
-        (session.owner == me && !state.awaits_check(&source.node)).then_some(session.id)
+        let session = state.cluster.front_node(&source.node)?.session.as_ref()?;
+        (session.owner == me && !state.restore.awaits_check(&source.node)).then_some(session.id)
     })
 }
 
@@ -157,14 +156,17 @@ impl Writer<'_> {
         let source = self.source;
         source.consensus.read_barrier().await?;
         let (resumed, start, last, time_ms, in_flight) = source.consensus.state().read(|state| {
-            let committed = state.accepted_sets().filter(|invoice| invoice.needs_preimage());
-            let in_flight = state.decided_from(1).chain(committed).filter(|one| belongs(one, &source.node));
+            let committed = state.receiving.accepted_sets().filter(|invoice| invoice.needs_preimage());
+            let in_flight =
+                state.receiving.decided_from(1).chain(committed).filter(|one| belongs(one, &source.node));
             let receipts: Vec<_> = in_flight.filter_map(|invoice| state.receipt(&invoice.hash)).collect();
-            let start = state.first_event_in_memory().saturating_sub(1).max(state.generation());
-            let time_ms = if state.event_sequence() == 0 { BEFORE_FIRST_EVENT_MS } else { state.time_ms() };
+            let start =
+                state.receiving.first_event_in_memory().saturating_sub(1).max(state.restore.generation());
+            let time_ms =
+                if state.receiving.event_sequence() == 0 { BEFORE_FIRST_EVENT_MS } else { state.time_ms() };
             let stored = source.key.as_ref().and_then(|key| Cursor::decode(&first.cursor, key));
-            let resumed = stored.filter(|one| one.generation == state.generation());
-            (resumed, Cursor::at(start, state), state.event_sequence(), time_ms, receipts)
+            let resumed = stored.filter(|one| one.generation == state.restore.generation());
+            (resumed, Cursor::at(start, state), state.receiving.event_sequence(), time_ms, receipts)
         });
         if resumed.is_some_and(|cursor| cursor.after > last) {
             source.compare_again();
@@ -189,7 +191,7 @@ impl Writer<'_> {
     async fn next_batch(&mut self) -> Result<EventBatch, JournalError> {
         let (source, after) = (self.source, self.cursor.after);
         let (last, cluster) =
-            source.consensus.state().read(|state| (state.event_sequence(), state.cluster_record()));
+            source.consensus.state().read(|state| (state.receiving.event_sequence(), state.cluster_record()));
         let mut batch = EventBatch { last: after, ..EventBatch::default() };
         if last > after {
             let sealer = source.clone();
@@ -204,20 +206,20 @@ impl Writer<'_> {
             self.cluster = Some(cluster);
         }
         let corrected = source.consensus.state().read(|state| {
-            (state.calendar().offset_ms() > self.offset_ms)
-                .then(|| (state.origin(), state.calendar().clone()))
+            (state.cluster.calendar().offset_ms() > self.offset_ms)
+                .then(|| (state.origin(), state.cluster.calendar().clone()))
         });
         if let Some((origin, calendar)) = corrected {
             self.offset_ms = calendar.offset_ms();
             batch.records.extend(source.seal_record(&JournalRecord::Calendar(origin, calendar)));
         }
         let voided = source.consensus.state().read(|state| {
-            (state.has_voided_earlier_invoices() && !self.has_noted_voiding)
+            (state.restore.has_voided_earlier_invoices() && !self.has_noted_voiding)
                 .then(|| JournalRecord::Voided(state.origin()))
         });
         self.has_noted_voiding |= voided.is_some();
         let internal = source.consensus.state().read(|state| {
-            (state.may_have_paid_internally() && !self.has_noted_internal)
+            (state.receiving.may_have_paid_internally() && !self.has_noted_internal)
                 .then(|| JournalRecord::PaysInternally(state.origin()))
         });
         self.has_noted_internal |= internal.is_some();
@@ -300,7 +302,7 @@ fn needs_receipt(event: &Event, state: &State) -> bool {
         | EventKind::SetFailed { .. } => true,
         // An invoice that has left memory is finished, and its final event follows.
         EventKind::Accepted { .. } | EventKind::Settling { .. } => {
-            state.invoice(&event.hash).is_some_and(is_hold)
+            state.receiving.invoice(&event.hash).is_some_and(is_hold)
         }
         EventKind::Added
         | EventKind::HtlcJoined { .. }

@@ -7,7 +7,7 @@ use crate::link::core::ScreenResult;
 use crate::link::view::CurrentConnection;
 use mux_raft::machine::command::ProposedHtlc;
 use mux_raft::machine::model::FrontNodePolicy;
-use mux_raft::machine::parts::CustomRecords;
+use mux_raft::machine::model::parts::PayerNotes;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndClient, LndError, Refusal};
 use muxd_lightning::screen::{InboundFee, Screened};
@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// An HTLC that is valid, except that it lacks a part of the hint's fee.
 pub(in crate::link) struct UnderpaidHtlc {
     pub(in crate::link) proposal: Box<ProposedHtlc>,
-    pub(in crate::link) records: CustomRecords,
+    pub(in crate::link) records: PayerNotes,
     pub(in crate::link) policy: FrontNodePolicy,
     /// The result of the validation without a discount.
     pub(in crate::link) rejection: Screened,
@@ -59,7 +59,7 @@ impl DiscountLookups {
             Ok(fee) if fee.is_covered(&policy, outgoing, incoming) => {
                 ScreenResult::Discounted(proposal, records)
             }
-            Ok(_) => ScreenResult::Screened(rejection, CustomRecords::default()),
+            Ok(_) => ScreenResult::Screened(rejection, PayerNotes::default()),
             Err(_) => ScreenResult::DiscountUnknown,
         }
     }

@@ -101,8 +101,8 @@ impl ResolutionTracker<'_> {
     async fn look_up_all(&mut self) -> Result<(), LndError> {
         let Self { client, node, findings, .. } = *self;
         let (open, height) = self.consensus.state().read(|state| {
-            let open: Vec<Htlc> = state.unresolved_htlcs(&node).cloned().collect();
-            (open, state.height_for(&node))
+            let open: Vec<Htlc> = state.receiving.unresolved_htlcs(&node).cloned().collect();
+            (open, state.nodes().height_for(&node))
         });
         if open.is_empty() {
             return Ok(());
@@ -183,7 +183,7 @@ async fn is_closed(client: &LndClient, htlc: HtlcId, was_unlisted: &BTreeSet<Htl
 }
 
 fn has_part_in_other_channel(state: &State, htlc: &Htlc) -> bool {
-    let mut parts = state.sets_of(&htlc.hash).flat_map(|set| &set.parts);
+    let mut parts = state.receiving.sets_of(&htlc.hash).flat_map(|set| &set.parts);
     parts.any(|part| part.node == htlc.key.node && part.chan_id != htlc.key.chan_id)
 }
 

@@ -25,14 +25,14 @@ pub(crate) async fn distribute_rules(client: &LndClient, consensus: &dyn Consens
     loop {
         let is_due = |state: &State| {
             let is_sent = |(revision, at): (u64, Instant)| {
-                revision == state.firewall_revision() && at.elapsed() < REPEAT_INTERVAL
+                revision == state.cluster.firewall_revision() && at.elapsed() < REPEAT_INTERVAL
             };
             state.takes_new_work() && !sent.is_some_and(is_sent)
         };
         let due = consensus.state().read(|state| {
             is_due(state).then(|| ClusterRules {
                 rules: Some(rules_in(state)),
-                revision: state.firewall_revision(),
+                revision: state.cluster.firewall_revision(),
                 read_at_ms: state.time_ms(),
             })
         });

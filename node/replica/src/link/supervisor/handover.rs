@@ -7,7 +7,7 @@ use mux_raft::types::{NodePubkey, ReplicaId};
 /// Returns a front node whose link this replica can hand over, and the new owner: the next voter that is not draining
 /// and does not report the node as unreachable.
 pub(super) fn first_to_give(state: &State, raft: &RaftStatus) -> Option<(NodePubkey, ReplicaId)> {
-    let own = state.front_nodes().filter(|front| front.assigned == Some(raft.id));
+    let own = state.cluster.front_nodes().filter(|front| front.assigned == Some(raft.id));
     own.map(|front| front.node).find_map(|node| Some((node, next_owner(raft, &node)?)))
 }
 

@@ -361,7 +361,7 @@ fn screen_all(
         let screening = tracing::debug_span!(parent: &span, "screen");
         let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
         let cell = consensus.state();
-        let tip = cell.read(|state| *state.archive_tip());
+        let tip = cell.read(|state| *state.books.archive_tip());
         // The rejection of an HTLC that is valid without the fee. The result is then that of the second validation.
         let mut rejection = None;
         let result = cell.archive().invoice_of(&tip, &key).and_then(|archived| {

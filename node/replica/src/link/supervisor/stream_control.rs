@@ -24,7 +24,7 @@ impl Supervisor {
     pub(super) fn steer(&mut self) {
         let node = self.parts.front.node;
         let (assigned_to, owner, at) = self.parts.consensus.state().read(|state| {
-            let front = state.front_node(&node);
+            let front = state.cluster.front_node(&node);
             let assigned = front.and_then(|front| front.assigned);
             (assigned, front.and_then(owner_of), state.applied().index)
         });
@@ -121,7 +121,8 @@ impl Supervisor {
             return;
         }
         let node = self.parts.front.node;
-        let holder = self.parts.consensus.state().read(|state| state.front_node(&node).and_then(owner_of));
+        let holder =
+            self.parts.consensus.state().read(|state| state.cluster.front_node(&node).and_then(owner_of));
         if let Some(holder) = holder.filter(|holder| *holder != self.raft.id) {
             self.awaits_since = Some(Instant::now());
             self.jobs.await_stream(holder, node);

@@ -108,11 +108,12 @@ pub(super) fn place(
 ) -> Option<usize> {
     let voters = raft.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id);
     let lives = |id: &ReplicaId| *id != owner && !gone.contains(id) && !raft.leaving.contains(id);
-    let links = |id: ReplicaId| state.front_nodes().filter(|front| owner_of(front) == Some(id)).count();
+    let links =
+        |id: ReplicaId| state.cluster.front_nodes().filter(|front| owner_of(front) == Some(id)).count();
     let mut standbys: Vec<ReplicaId> = voters.filter(lives).collect();
     standbys.sort_by_key(|id| (links(*id), *id));
     let at = standbys.iter().position(|id| *id == raft.id)?;
-    let mut orphans = state.front_nodes().filter(|front| owner_of(front) == Some(owner));
+    let mut orphans = state.cluster.front_nodes().filter(|front| owner_of(front) == Some(owner));
     let turn = orphans.position(|front| front.node == *node)?;
     let begins = turn.checked_rem(standbys.len())?;
     at.saturating_add(standbys.len()).saturating_sub(begins).checked_rem(standbys.len())

@@ -168,7 +168,8 @@ async fn the_call_rate_limit_never_refuses_payment_settle_or_cancel_calls() {
 
 #[tokio::test]
 async fn a_permission_check_accepts_only_macaroons_of_the_callers_scope() {
-    let shop = Replica::new(admission()).local.state().read(|state| state.application(SHOP).cloned());
+    let shop =
+        Replica::new(admission()).local.state().read(|state| state.applications.application(SHOP).cloned());
     let cluster_wide = bakery().bake(KEY, &Permission::of_application(), &[0; 16]);
     for (checked, method, expected) in [
         (cluster_wide, INFO, [true, false]),

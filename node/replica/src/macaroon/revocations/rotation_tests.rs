@@ -9,7 +9,7 @@ use http_body_util::BodyExt as _;
 use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::local::{LocalConsensus, SimulatedOutcome};
 use mux_raft::machine::Command;
-use mux_raft::machine::definition::DefinitionCommand::SetCredentialKey;
+use mux_raft::machine::cluster::definition::DefinitionCommand::SetCredentialKey;
 use muxd_console::token::Purpose;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use parking_lot::Mutex;

@@ -166,7 +166,9 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
 }
 
 fn is_all_noted(consensus: &LocalConsensus, id: u64) -> bool {
-    consensus.state().read(|state| state.webhook(id).unwrap().told.without_gap() == state.event_sequence())
+    consensus.state().read(|state| {
+        state.applications.webhook(id).unwrap().told.without_gap() == state.receiving.event_sequence()
+    })
 }
 
 /// Returns the states received for each invoice, in order and without duplicates.
@@ -200,7 +202,7 @@ async fn all_events_arrive_in_order_despite_receiver_failures_and_a_leader_chang
 #[tokio::test]
 async fn deliveries_wait_for_a_missing_credential_key_and_have_both_signatures_only_during_the_overlap() {
     use crate::credentials::{KEY_FILE, KeyFile};
-    use mux_raft::machine::definition::DefinitionCommand::SetCredentialKey;
+    use mux_raft::machine::cluster::definition::DefinitionCommand::SetCredentialKey;
     let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
     let (id, dir) = (register(&consensus, address), tempfile::tempdir().unwrap());
     let (file, path) = (KeyFile::after(None, &mut rand::rng()), dir.path().join(KEY_FILE));
@@ -265,7 +267,7 @@ async fn events_delivered_after_a_failed_event_are_not_repeated_by_the_next_lead
     let first = lead(&consensus);
     add_and_cancel(&consensus, 0..10);
     let is_noted = || {
-        let told = consensus.state().read(|state| state.webhook(id).unwrap().told.clone());
+        let told = consensus.state().read(|state| state.applications.webhook(id).unwrap().told.clone());
         told.until == 20 && told.open.len() == 2
     };
     until("the note of all but one invoice", is_noted).await;
@@ -346,9 +348,9 @@ fn fail_payment(consensus: &LocalConsensus, owner: ApplicationId, number: u8) ->
 }
 
 fn are_payments_noted(consensus: &LocalConsensus, id: u64) -> bool {
-    consensus
-        .state()
-        .read(|state| state.payment_deliveries(id).unwrap().told.without_gap() == state.payment_sequence())
+    consensus.state().read(|state| {
+        state.applications.payment_deliveries(id).unwrap().told.without_gap() == state.payment_sequence()
+    })
 }
 
 #[tokio::test]
@@ -384,7 +386,8 @@ async fn the_next_leader_sends_exactly_the_payment_events_not_recorded_as_delive
     let liked = fail_payment(&consensus, shop, 3);
     *receiver.dislikes.lock() = Some(disliked.clone());
     let first = lead(&consensus);
-    let told = || consensus.state().read(|state| state.payment_deliveries(id).unwrap().told.clone());
+    let told =
+        || consensus.state().read(|state| state.applications.payment_deliveries(id).unwrap().told.clone());
     until("the note of one payment", || told() == DeliveryCursor { until: 6, open: [1, 2].into() }).await;
     first.abort();
     *receiver.dislikes.lock() = None;
@@ -403,7 +406,7 @@ async fn a_payments_dead_letter_is_kept_apart_from_those_of_invoices() {
     until("the event after the dead letter", || !receiver.got.lock().is_empty()).await;
     assert_eq!(orders(&receiver)[&payment], ["FAILED"]);
     consensus.state().read(|state| {
-        assert_eq!(state.payment_deliveries(id).unwrap().dead[0].sequence, 1);
-        assert!(state.webhook(id).unwrap().dead.is_empty());
+        assert_eq!(state.applications.payment_deliveries(id).unwrap().dead[0].sequence, 1);
+        assert!(state.applications.webhook(id).unwrap().dead.is_empty());
     });
 }

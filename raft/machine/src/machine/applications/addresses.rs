@@ -1,8 +1,7 @@
 //! The Lightning addresses that were added at run time. The domain comes from each replica's configuration.
 
-use super::{ApplicationHandler, check_name};
-use crate::machine::reply::{Rejection, Reply};
-use crate::machine::state::State;
+use super::{ApplicationHandler, Applications, check_name};
+use crate::machine::model::reply::{Rejection, Reply};
 use crate::types::{ApplicationId, LogIndex};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +35,7 @@ pub struct LightningAddress {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AddressBook {
+pub(crate) struct AddressBook {
     served: BTreeMap<String, LightningAddress>,
     /// Every name that was ever served. An invoice has only a label of its address, which is matched against these.
     names: BTreeSet<String>,
@@ -44,7 +43,7 @@ pub(super) struct AddressBook {
 }
 
 impl ApplicationHandler<'_> {
-    pub(super) fn put_address(&mut self, address: &LightningAddress) -> Result<Reply, Rejection> {
+    pub(crate) fn put_address(&mut self, address: &LightningAddress) -> Result<Reply, Rejection> {
         let LightningAddress { name, owner, description, success_message, success_url, .. } = address;
         check_name(name)?;
         let bytes: usize = [description, success_message, success_url].into_iter().map(String::len).sum();
@@ -69,43 +68,43 @@ impl ApplicationHandler<'_> {
         }
         book.names.insert(name.clone());
         book.served.insert(name.clone(), address.clone());
-        book.revision = self.core.applied.index;
+        book.revision = self.now.applied.index;
         Ok(Reply::Done)
     }
 
-    pub(super) fn remove_address(&mut self, name: &str) -> Result<Reply, Rejection> {
+    pub(crate) fn remove_address(&mut self, name: &str) -> Result<Reply, Rejection> {
         let book = &mut self.applications.addresses;
         if !book.names.contains(name) {
             return Err(Rejection::UnknownAddress(name.to_owned()));
         }
         book.served.remove(name);
-        book.revision = self.core.applied.index;
+        book.revision = self.now.applied.index;
         Ok(Reply::Done)
     }
 
     pub(super) fn remove_addresses_of(&mut self, id: ApplicationId) {
         let book = &mut self.applications.addresses;
         book.served.retain(|_, address| address.owner != Some(id));
-        book.revision = self.core.applied.index;
+        book.revision = self.now.applied.index;
     }
 }
 
-impl State {
+impl Applications {
     /// Returns the Lightning addresses that were added at run time and not removed, by name.
     #[must_use]
     pub fn addresses(&self) -> &BTreeMap<String, LightningAddress> {
-        &self.applications.addresses.served
+        &self.addresses.served
     }
 
     /// Returns the names of all addresses that were added at run time, including removed ones.
     #[must_use]
     pub fn address_names(&self) -> &BTreeSet<String> {
-        &self.applications.addresses.names
+        &self.addresses.names
     }
 
     /// Returns a number that rises with every change of the addresses.
     #[must_use]
     pub fn address_revision(&self) -> u64 {
-        self.applications.addresses.revision
+        self.addresses.revision
     }
 }

@@ -1,11 +1,15 @@
 //! The commands for applications.
 
-use super::{ApplicationSettings, LightningAddress, NewRootKey, NewWebhook};
-use crate::machine::offers::{OfferId, OfferRecord};
-use crate::machine::sending::BudgetLimits;
-use crate::machine::spent_tokens::SpentToken;
-use crate::machine::{DeadLetter, DeliveryCursor};
-use crate::types::ApplicationId;
+use super::addresses::LightningAddress;
+use super::delivery_cursor::DeliveryCursor;
+use super::offers::OfferRecord;
+use super::registry::ApplicationSettings;
+use super::root_keys::NewRootKey;
+use super::spent_tokens::SpentToken;
+use super::webhook_owners::NewWebhook;
+use super::webhooks::DeadLetter;
+use crate::machine::model::payment::BudgetLimits;
+use crate::types::{ApplicationId, OfferId};
 use serde::{Deserialize, Serialize};
 
 /// An operation on applications. Each is idempotent, except for [`Self::AddWebhook`] and [`Self::SpendToken`]. This is a
@@ -29,7 +33,7 @@ pub enum ApplicationCommand {
         settings: ApplicationSettings,
     },
     /// Revokes an application's root keys, and removes its budget, webhooks and Lightning addresses. Its offers are
-    /// disabled, and its invoices and payments stay. From feature level 15 on, the rules of `removal` also apply.
+    /// disabled, and its invoices and payments stay. From feature level 15 on, it is refused while the application has accepted work.
     Remove {
         /// The application's id.
         id: ApplicationId,
@@ -76,7 +80,7 @@ pub enum ApplicationCommand {
         sequence: u64,
     },
     /// Makes all later indexes greater than those of the node that an application moves from. A value that the cluster
-    /// has reached changes nothing, and any other must not exceed [`RAISED_INDEX_MAX`](super::RAISED_INDEX_MAX).
+    /// has reached changes nothing, and any other must not exceed [`RAISED_INDEX_MAX`].
     RaiseIndexes {
         /// The node's last `add_index`.
         add_index: u64,
@@ -85,9 +89,9 @@ pub enum ApplicationCommand {
         /// The node's last `payment_index`.
         payment_index: u64,
     },
-    /// The encoding of [`OfferCommand::Put`](crate::machine::offers::OfferCommand::Put).
+    /// Adds an offer. Changes nothing if its owner has an offer with the same nonce.
     PutOffer(OfferRecord),
-    /// The encoding of [`OfferCommand::SetDisabled`](crate::machine::offers::OfferCommand::SetDisabled).
+    /// Stops or resumes answering the requests for an offer.
     SetOfferDisabled {
         /// The offer's id.
         id: OfferId,
@@ -102,3 +106,7 @@ pub enum ApplicationCommand {
     /// Ends a ticket or a session of the console. Rejected if it has ended already. Requires feature level 15.
     SpendToken(SpentToken),
 }
+
+/// The highest value to which an index can be raised. It is far below the numbers that a restore derives from the time,
+/// so a restore continues above it even if its backup is older than the raise.
+pub const RAISED_INDEX_MAX: u64 = 1_000_000_000_000;

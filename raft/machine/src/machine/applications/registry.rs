@@ -1,9 +1,7 @@
 //! The applications and their settings.
 
-use super::{ApplicationHandler, check_name};
-use crate::machine::reply::{Rejection, Reply};
-use crate::machine::sending::BudgetLimits;
-use crate::machine::state::State;
+use super::{ApplicationHandler, Applications, check_name};
+use crate::machine::model::reply::{Rejection, Reply};
 use crate::types::{ApplicationId, LogTimeMs};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +49,7 @@ pub enum Privilege {
 }
 
 impl ApplicationHandler<'_> {
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         id: ApplicationId,
         name: &str,
@@ -65,20 +63,20 @@ impl ApplicationHandler<'_> {
             }
             return Err(Rejection::InUse(format!("application {} exists with id {}", other.name, other.id)));
         }
-        if self.application_data.root_keys.contains_key(&id.budget_key()) {
+        if self.applications.root_keys.contains_key(&id.budget_key()) {
             return Err(Rejection::InUse(format!("id {id} conflicts with a root key: use another id")));
         }
         if !all.contains_key(&id) && all.len() >= APPLICATIONS_MAX {
             let why = format!("there are {APPLICATIONS_MAX} applications already, including removed ones");
             return Err(Rejection::LimitReached(why));
         }
-        let created_at_ms = all.get(&id).map_or(self.core.time_ms, |removed| removed.created_at_ms);
+        let created_at_ms = all.get(&id).map_or(self.now.time_ms, |removed| removed.created_at_ms);
         let (name, settings) = (name.to_owned(), settings.clone());
         all.insert(id, Application { id, name, created_at_ms, settings, is_removed: false });
         Ok(Reply::Done)
     }
 
-    pub(super) fn configure(
+    pub(crate) fn configure(
         &mut self,
         id: ApplicationId,
         settings: &ApplicationSettings,
@@ -88,48 +86,32 @@ impl ApplicationHandler<'_> {
         Ok(Reply::Done)
     }
 
-    pub(super) fn remove(&mut self, id: ApplicationId) -> Result<Reply, Rejection> {
+    pub(crate) fn remove(&mut self, id: ApplicationId) -> Result<Reply, Rejection> {
         self.applications.all.get_mut(&id).ok_or(Rejection::UnknownApplication(id))?.is_removed = true;
         self.revoke_keys_of(id);
         self.remove_webhooks_of(id);
         self.remove_addresses_of(id);
-        self.offers.disable_all_of(id);
-        self.sending.remove_budget(id.budget_key());
-        Ok(Reply::Done)
-    }
-
-    pub(super) fn set_budget(
-        &mut self,
-        id: ApplicationId,
-        limits: Option<BudgetLimits>,
-    ) -> Result<Reply, Rejection> {
-        let name = &self.applications.active(id)?.name;
-        if let Some(limits) = limits {
-            self.sending.check_new_budget(self.application_data, id.budget_key(), name)?;
-            self.sending.put_budget(id.budget_key(), name, limits);
-        } else {
-            self.sending.remove_budget(id.budget_key());
-        }
+        self.applications.offers.disable_all_of(id);
         Ok(Reply::Done)
     }
 }
 
-impl State {
+impl Applications {
     /// Returns all applications by id, including removed ones.
     #[must_use]
     pub fn all_applications(&self) -> &BTreeMap<ApplicationId, Application> {
-        &self.applications.all
+        &self.all
     }
 
     /// Returns the applications that were not removed, ordered by id.
     pub fn applications(&self) -> impl Iterator<Item = &Application> {
-        self.applications.all.values().filter(|one| !one.is_removed)
+        self.all.values().filter(|one| !one.is_removed)
     }
 
     /// Returns an application, unless it was removed.
     #[must_use]
     pub fn application(&self, id: ApplicationId) -> Option<&Application> {
-        self.applications.active(id).ok()
+        self.active(id).ok()
     }
 
     /// Returns the application with this name, unless it was removed.

@@ -1,18 +1,26 @@
-//! Notes about root keys. A key belongs to an application if its note says so, and never changes its owner.
+//! Macaroon root keys and their notes. A key belongs to an application if its note says so, and never changes its owner.
 
 use super::{ApplicationHandler, Applications, NAME_BYTES_MAX};
-use crate::machine::application_data::ApplicationData;
-use crate::machine::level;
-use crate::machine::reply::{Rejection, Reply};
-use crate::machine::state::State;
+use crate::machine::level::{Rules, SINCE};
+use crate::machine::model::reply::{Rejection, Reply, invalid};
 use crate::types::{ApplicationId, LogTimeMs};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of root keys, including revoked ones, from which an application gets another only by a rotation.
 pub const KEYS_PER_APPLICATION_MAX: usize = 200;
 /// The maximum total length of the permissions in a command or a note.
 pub const PERMISSION_BYTES_MAX: usize = 2_000;
+
+/// The maximum number of root key ids. Normal use needs far fewer, and the list takes memory on every replica.
+pub const ROOT_KEYS_MAX: usize = 10_000;
+
+/// The status of a macaroon root key. The key itself is derived from the cluster's seed and the key id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootKey {
+    /// Whether the key is permanently revoked, which invalidates its macaroons.
+    pub revoked: bool,
+}
 
 /// A root key with which a macaroon is about to be baked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,10 +69,52 @@ fn fits<'a>(permissions: impl Iterator<Item = &'a String>) -> bool {
     permissions.map(String::len).sum::<usize>() <= PERMISSION_BYTES_MAX
 }
 
-impl ApplicationData {
+impl Applications {
+    fn keys_of(&self, id: ApplicationId) -> impl Iterator<Item = u64> {
+        self.key_notes.iter().filter(move |(_, note)| note.application == Some(id)).map(|(key, _)| *key)
+    }
+
+    /// Returns the note about a root key, even if the key is revoked.
+    #[must_use]
+    pub fn root_key_note(&self, root_key: u64) -> Option<&RootKeyNote> {
+        self.key_notes.get(&root_key)
+    }
+
+    /// Returns whether this root key belongs to the application and is not revoked.
+    #[must_use]
+    pub fn is_application_key(&self, id: ApplicationId, root_key: u64) -> bool {
+        self.root_key_note(root_key).is_some_and(|note| note.application == Some(id))
+            && self.root_keys().get(&root_key).is_some_and(|key| !key.revoked)
+    }
+
+    /// Returns the application's root keys that are not revoked, in ascending order.
+    pub fn application_keys(&self, id: ApplicationId) -> impl Iterator<Item = u64> {
+        self.keys_of(id).filter(move |key| self.is_application_key(id, *key))
+    }
+
+    /// Returns the root keys that were used to bake macaroons or were revoked, by id.
+    #[must_use]
+    pub fn root_keys(&self) -> &BTreeMap<u64, RootKey> {
+        &self.root_keys
+    }
+
+    /// Registers or revokes a root key. A revocation cannot be undone.
+    pub(crate) fn set_root_key(&mut self, id: u64, revoked: bool) -> Reply {
+        let keys = &mut self.root_keys;
+        if !keys.contains_key(&id) && keys.len() >= ROOT_KEYS_MAX {
+            return invalid(format!("there are {ROOT_KEYS_MAX} root key ids already: use one of them"));
+        }
+        let key = keys.entry(id).or_default();
+        if key.revoked && !revoked {
+            return invalid(format!("root key {id} was revoked: use another id"));
+        }
+        key.revoked = revoked;
+        Reply::Done
+    }
+
     /// Rejects the budget key of any application, even an unknown one, as a new root key.
-    pub(in crate::machine) fn check_unreserved(&self, level: u16, id: u64) -> Result<(), Rejection> {
-        let is_reserved = level >= level::APPLICATIONS && !self.root_keys.contains_key(&id);
+    pub(crate) fn check_unreserved(&self, rules: &Rules, id: u64) -> Result<(), Rejection> {
+        let is_reserved = rules.applications && !self.root_keys.contains_key(&id);
         match ApplicationId::of_budget_key(id) {
             Some(owner) if is_reserved => Err(Rejection::Invalid(format!(
                 "root key {id} is reserved for the budget of application {owner}: change the application instead"
@@ -74,19 +124,13 @@ impl ApplicationData {
     }
 }
 
-impl Applications {
-    fn keys_of(&self, id: ApplicationId) -> impl Iterator<Item = u64> {
-        self.key_notes.iter().filter(move |(_, note)| note.application == Some(id)).map(|(key, _)| *key)
-    }
-}
-
 impl ApplicationHandler<'_> {
-    pub(super) fn put_root_key(&mut self, key: &NewRootKey) -> Result<Reply, Rejection> {
+    pub(crate) fn put_root_key(&mut self, key: &NewRootKey) -> Result<Reply, Rejection> {
         // The default root key exists without being registered.
-        let is_new = key.id != 0 && !self.application_data.root_keys.contains_key(&key.id);
+        let is_new = key.id != 0 && !self.applications.root_keys.contains_key(&key.id);
         self.check_root_key(key, is_new)?;
         if key.id != 0
-            && let Reply::Rejected(rejection) = self.application_data.set_root_key(key.id, false)
+            && let Reply::Rejected(rejection) = self.applications.set_root_key(key.id, false)
         {
             return Err(rejection);
         }
@@ -95,7 +139,7 @@ impl ApplicationHandler<'_> {
         }
         let first = RootKeyNote {
             application: key.application,
-            noted_at_ms: self.core.time_ms,
+            noted_at_ms: self.now.time_ms,
             ..RootKeyNote::default()
         };
         self.applications.key_notes.entry(key.id).or_insert(first).merge(key);
@@ -108,7 +152,7 @@ impl ApplicationHandler<'_> {
                 "a root key's name has at most {NAME_BYTES_MAX} bytes, and its permissions {PERMISSION_BYTES_MAX}"
             )));
         }
-        self.application_data.check_unreserved(level::APPLICATIONS, key.id)?;
+        self.applications.check_unreserved(&Rules::at(SINCE.applications), key.id)?;
         let known_owner = self.applications.key_notes.get(&key.id).and_then(|note| note.application);
         if !is_new && known_owner != key.application {
             return Err(Rejection::InUse(format!("root key {} is in use: use another id", key.id)));
@@ -127,28 +171,24 @@ impl ApplicationHandler<'_> {
     }
 
     pub(super) fn revoke_keys_of(&mut self, id: ApplicationId) {
-        for key in self.applications.keys_of(id) {
-            self.application_data.root_keys.entry(key).or_default().revoked = true;
+        for key in Vec::from_iter(self.applications.keys_of(id)) {
+            self.applications.root_keys.entry(key).or_default().revoked = true;
         }
     }
 }
 
-impl State {
-    /// Returns the note about a root key, even if the key is revoked.
-    #[must_use]
-    pub fn root_key_note(&self, root_key: u64) -> Option<&RootKeyNote> {
-        self.applications.key_notes.get(&root_key)
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// Returns whether this root key belongs to the application and is not revoked.
-    #[must_use]
-    pub fn is_application_key(&self, id: ApplicationId, root_key: u64) -> bool {
-        self.root_key_note(root_key).is_some_and(|note| note.application == Some(id))
-            && self.root_keys().get(&root_key).is_some_and(|key| !key.revoked)
-    }
-
-    /// Returns the application's root keys that are not revoked, in ascending order.
-    pub fn application_keys(&self, id: ApplicationId) -> impl Iterator<Item = u64> {
-        self.applications.keys_of(id).filter(move |key| self.is_application_key(id, *key))
+    #[test]
+    fn a_revoked_root_key_stays_revoked() {
+        let mut applications = Applications::default();
+        assert_eq!(applications.set_root_key(7, false), Reply::Done);
+        assert_eq!(applications.set_root_key(7, false), Reply::Done);
+        assert_eq!(applications.set_root_key(7, true), Reply::Done);
+        assert_eq!(applications.set_root_key(7, true), Reply::Done);
+        assert!(matches!(applications.set_root_key(7, false), Reply::Rejected(Rejection::Invalid(_))));
+        assert_eq!(applications.root_keys(), &BTreeMap::from([(7, RootKey { revoked: true })]));
     }
 }

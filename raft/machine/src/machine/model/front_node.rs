@@ -4,7 +4,7 @@
 //! invoice.
 
 use super::FrontNodePolicy;
-use crate::machine::command::RequestId;
+use super::position::RequestId;
 use crate::types::{BlockHeight, LogTimeMs, NodePubkey, ReplicaId, SessionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

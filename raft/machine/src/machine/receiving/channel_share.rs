@@ -6,34 +6,24 @@
 //!
 //! From feature level 13 on, the HTLCs that one of several applications holds also leave slots for the others.
 
+use super::command::ProposedHtlc;
 use super::competing_sets::Arrival;
 use super::{ReceivingHandler, SetView};
-use crate::machine::command::ProposedHtlc;
-use crate::machine::level;
+use crate::machine::applications::shares::is_within_share;
+use crate::machine::cluster::CHANNEL_SLOTS_MAX;
 use crate::machine::model::{Htlc, Invoice, InvoiceState};
-use crate::machine::shares::is_within_share;
 use crate::types::{CircuitKey, Msat, NodePubkey};
-use std::collections::BTreeMap;
-
-/// The number of HTLC slots that BOLT 2 allows in one direction. It is assumed for a channel that has no record.
-pub const CHANNEL_SLOTS_MAX: u16 = 483;
-
-/// The maximum number of channels in one `SetChannelSlots` entry. Keeps an entry below the log store's 7 KB limit.
-pub const SLOTS_PER_ENTRY_MAX: usize = 400;
-
-/// The number of incoming HTLC slots of each channel that has fewer than [`CHANNEL_SLOTS_MAX`].
-pub(in crate::machine) type ChannelSlots = BTreeMap<(NodePubkey, u64), u16>;
 
 impl<'a> SetView<'a> {
-    pub(in crate::machine) fn is_share_full(&self, node: NodePubkey, chan_id: u64) -> bool {
+    pub(super) fn is_share_full(&self, node: NodePubkey, chan_id: u64) -> bool {
         let share = (self.usable_slots(node, chan_id) / 2).max(1);
-        self.held_on_channel(&node, chan_id) >= share
+        self.receiving.held_on_channel(&node, chan_id) >= share
             && u32::try_from(self.incomplete_parts(node, chan_id).count()).is_ok_and(|parts| parts >= share)
     }
 
     fn usable_slots(&self, node: NodePubkey, chan_id: u64) -> u32 {
-        let slots = self.slots.get(&(node, chan_id)).copied().unwrap_or(CHANNEL_SLOTS_MAX);
-        u32::from(slots).min(self.core.settings.held_per_channel_max)
+        let slots = self.cluster.slots.get(&(node, chan_id)).copied().unwrap_or(CHANNEL_SLOTS_MAX);
+        u32::from(slots).min(self.cluster.settings.held_per_channel_max)
     }
 
     fn incomplete_parts(
@@ -42,30 +32,42 @@ impl<'a> SetView<'a> {
         chan_id: u64,
     ) -> impl Iterator<Item = (&'a Htlc, &'a Arrival)> {
         let keys = CircuitKey { node, chan_id, htlc_id: 0 }..=CircuitKey { node, chan_id, htlc_id: u64::MAX };
-        self.competing.arrivals.range(keys).filter_map(move |(key, arrival)| {
-            let htlc = self.core.htlcs.get(key)?;
-            (self.core.invoice(&htlc.hash)?.state == InvoiceState::Open).then_some((htlc, arrival))
+        self.receiving.competing.arrivals.range(keys).filter_map(move |(key, arrival)| {
+            let htlc = self.receiving.htlcs.get(key)?;
+            (self.receiving.invoice(&htlc.hash)?.state == InvoiceState::Open).then_some((htlc, arrival))
         })
+    }
+
+    /// Returns the number of the node's channels on which incomplete sets use their whole share.
+    #[must_use]
+    pub fn channels_under_pressure(&self, node: &NodePubkey) -> usize {
+        let held = self.receiving.index.held.range((*node, 0)..=(*node, u64::MAX));
+        held.filter(|((_, chan_id), _)| self.is_share_full(*node, *chan_id)).count()
     }
 }
 
 impl ReceivingHandler<'_> {
     /// Returns whether the invoice's owner already holds its share of the channel's slots.
     pub(super) fn exceeds_own_slots(&self, key: &CircuitKey, invoice: &Invoice, completes: bool) -> bool {
-        let held = self.sets().held_on_channel(&key.node, key.chan_id).into();
+        let held = self.receiving.held_on_channel(&key.node, key.chan_id).into();
         let slots = self.sets().usable_slots(key.node, key.chan_id).into();
         // A payment that settles at once holds nothing.
-        let may_wait = !completes || invoice.needs_preimage() || !self.core.settings.auto_settle;
+        let may_wait = !completes || invoice.needs_preimage() || !self.cluster.settings.auto_settle;
         let Some(owner) = invoice.owner().filter(|_| may_wait && !is_within_share(held, held, slots)) else {
             return false;
         };
-        if self.extended.feature_level() < level::SHARES || !self.applications.has_others(owner) {
+        if !self.rules.shares || !self.applications.has_others(owner) {
             return false;
         }
         let keys = CircuitKey { htlc_id: 0, ..*key }..=CircuitKey { htlc_id: u64::MAX, ..*key };
-        let undecided = self.competing.arrivals.range(keys).filter_map(|(key, _)| self.core.htlcs.get(key));
-        let own =
-            undecided.filter(|htlc| self.core.invoice(&htlc.hash).and_then(Invoice::owner) == Some(owner));
+        let undecided = self
+            .receiving
+            .competing
+            .arrivals
+            .range(keys)
+            .filter_map(|(key, _)| self.receiving.htlcs.get(key));
+        let own = undecided
+            .filter(|htlc| self.receiving.invoice(&htlc.hash).and_then(Invoice::owner) == Some(owner));
         !is_within_share(u64::try_from(own.count()).unwrap_or(u64::MAX), held, slots)
     }
 

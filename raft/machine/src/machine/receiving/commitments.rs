@@ -9,20 +9,20 @@
 
 use super::sets::SetFailure;
 use super::{ReceivingHandler, SetView};
-use crate::machine::level;
 use crate::machine::model::{FinalState, Invoice, InvoiceState};
-use crate::machine::restoring::DifferenceKind;
+use crate::machine::restore::status::DifferenceKind;
 use crate::types::{CircuitKey, PaymentHash};
 
 impl SetView<'_> {
-    pub(in crate::machine) fn is_committed(&self, hash: &PaymentHash) -> bool {
-        self.core.invoice(hash).is_some_and(|invoice| self.is_commitment(invoice))
+    /// Returns whether this is an accepted hold invoice that only its application or its block deadline can resolve.
+    /// Always false for an invoice whose preimage was given at creation.
+    #[must_use]
+    pub fn is_committed(&self, hash: &PaymentHash) -> bool {
+        self.receiving.invoice(hash).is_some_and(|invoice| self.is_commitment(invoice))
     }
 
-    pub(in crate::machine) fn is_commitment(&self, invoice: &Invoice) -> bool {
-        invoice.state == InvoiceState::Accepted
-            && invoice.needs_preimage()
-            && self.extended.feature_level() >= level::COMMITMENTS
+    pub(super) fn is_commitment(&self, invoice: &Invoice) -> bool {
+        invoice.state == InvoiceState::Accepted && invoice.needs_preimage() && self.rules.commitments
     }
 }
 
@@ -30,7 +30,7 @@ impl ReceivingHandler<'_> {
     /// Cancels this HTLC's hold invoice if it was accepted in a restored backup and LND has failed all its HTLCs since.
     /// In that case the original cluster canceled the invoice, and a settle must not succeed now.
     pub(super) fn repeat_lost_cancel(&mut self, key: CircuitKey) {
-        let (Some(restored), Some(htlc)) = (self.extended.restored.as_ref(), self.core.htlcs.get(&key))
+        let (Some(restored), Some(htlc)) = (self.restore.status.as_ref(), self.receiving.htlcs.get(&key))
         else {
             return;
         };
@@ -40,8 +40,8 @@ impl ReceivingHandler<'_> {
             .iter()
             .any(|one| one.hash == hash && one.kind == DifferenceKind::FailedSince);
         let is_failed =
-            |key| self.core.htlcs.get(key).is_some_and(|part| part.final_state == FinalState::Failed);
-        let set = self.core.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
+            |key| self.receiving.htlcs.get(key).is_some_and(|part| part.final_state == FinalState::Failed);
+        let set = self.receiving.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
         if failed_since && set.is_some_and(|set| set.parts.iter().all(is_failed)) {
             self.fail_set(hash, SetFailure::Canceled);
         }

@@ -5,24 +5,24 @@
 //! of its set are settled, and PARTIAL if any of them is lost.
 
 use super::ReceivingHandler;
+use super::command::{FinalOutcome, HtlcFinal};
 use crate::invariants::precondition;
-use crate::machine::command::{FinalOutcome, HtlcFinal};
+use crate::machine::model::reply::{Alarm, Rejection, Reply};
 use crate::machine::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
-use crate::machine::reply::{Alarm, Rejection, Reply};
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, Msat, NodePubkey, PaymentHash};
 
 impl ReceivingHandler<'_> {
-    pub(in crate::machine) fn htlc_finals(&mut self, node: NodePubkey, finals: &[HtlcFinal]) -> Reply {
-        if !self.core.front_nodes.contains_key(&node) {
+    pub(crate) fn htlc_finals(&mut self, node: NodePubkey, finals: &[HtlcFinal]) -> Reply {
+        if !self.cluster.front_nodes.contains_key(&node) {
             return Reply::Rejected(Rejection::UnknownFrontNode(node));
         }
         let mut unknown = Vec::new();
         for HtlcFinal { chan_id, htlc_id, outcome } in finals {
             let key = CircuitKey { node, chan_id: *chan_id, htlc_id: *htlc_id };
             self.compare_with_backup(key, *outcome);
-            match self.core.htlcs.get(&key).map(|htlc| htlc.verdict) {
-                None if self.recalled.has_htlc(&key) => self.final_of_archived(key, *outcome),
+            match self.receiving.htlcs.get(&key).map(|htlc| htlc.verdict) {
+                None if self.step.loaded.has_htlc(&key) => self.final_of_archived(key, *outcome),
                 None => unknown.push((*chan_id, *htlc_id)),
                 Some(Some(Verdict::Settle)) => self.final_of_decided(key, *outcome),
                 Some(Some(Verdict::Fail(_))) => self.final_of_failed(key, *outcome),
@@ -40,7 +40,7 @@ impl ReceivingHandler<'_> {
             FinalOutcome::Unconfirmed => FinalState::Unconfirmed,
             // The off-chain HTLC is gone, but LND may replay it from the chain, and the link then settles it.
             FinalOutcome::FailedByLnd => {
-                self.records().change_htlc(&key, |htlc| htlc.gone = true);
+                self.edit().change_htlc(&key, |htlc| htlc.gone = true);
                 return;
             }
         };
@@ -49,13 +49,13 @@ impl ReceivingHandler<'_> {
 
     /// Returns whether this undecided HTLC stays in its set regardless of its final resolution.
     fn stays_in_set(&self, key: &CircuitKey) -> bool {
-        self.core.htlcs.get(key).is_some_and(|htlc| self.sets().is_committed(&htlc.hash))
+        self.receiving.htlcs.get(key).is_some_and(|htlc| self.sets().is_committed(&htlc.hash))
             && !planted(Mutant::HoldDropsLostPart)
     }
 
     /// Applies a resolution to an HTLC of an accepted hold invoice. As for a decided HTLC, it stays in its set.
     fn final_of_committed(&mut self, key: CircuitKey, outcome: FinalOutcome) {
-        let was_open = self.core.htlcs.get(&key).is_some_and(|htlc| !htlc.final_state.is_final());
+        let was_open = self.receiving.htlcs.get(&key).is_some_and(|htlc| !htlc.final_state.is_final());
         if was_open && outcome == FinalOutcome::Settled {
             self.report_undecided_settle(key);
         }
@@ -80,7 +80,7 @@ impl ReceivingHandler<'_> {
         match outcome {
             FinalOutcome::Settled => self.settled_without_decision(key),
             FinalOutcome::Failed => {
-                let settled = self.records().change_htlc(&key, |htlc| {
+                let settled = self.edit().change_htlc(&key, |htlc| {
                     let settled = is_settled(htlc.final_state);
                     if !settled {
                         htlc.final_state = FinalState::Failed;
@@ -93,7 +93,7 @@ impl ReceivingHandler<'_> {
                 }
             }
             FinalOutcome::FailedByLnd | FinalOutcome::Unconfirmed => {
-                self.records().change_htlc(&key, |htlc| htlc.gone = true);
+                self.edit().change_htlc(&key, |htlc| htlc.gone = true);
             }
         }
     }
@@ -104,7 +104,7 @@ impl ReceivingHandler<'_> {
             FinalOutcome::Failed => FinalState::Failed,
             FinalOutcome::Unconfirmed => FinalState::Unconfirmed,
         };
-        self.records().change_htlc(&key, |htlc| {
+        self.edit().change_htlc(&key, |htlc| {
             htlc.gone = true;
             htlc.final_state = state;
         });
@@ -117,7 +117,7 @@ impl ReceivingHandler<'_> {
     /// Records that LND settled an HTLC without a settle decision. This should not happen, but LND claims every
     /// on-chain HTLC whose preimage it knows, regardless of the interceptor's response.
     fn settled_without_decision(&mut self, key: CircuitKey) {
-        let changed = self.records().change_htlc(&key, |htlc| {
+        let changed = self.edit().change_htlc(&key, |htlc| {
             let changed = !is_settled(htlc.final_state);
             htlc.final_state = FinalState::Settled;
             htlc.gone = true;
@@ -130,15 +130,15 @@ impl ReceivingHandler<'_> {
     }
 
     fn report_undecided_settle(&mut self, key: CircuitKey) {
-        if !self.core.htlcs.get(&key).is_some_and(|htlc| self.recovery.is_left_to_fenced(htlc.hash)) {
+        if !self.receiving.htlcs.get(&key).is_some_and(|htlc| self.restore.is_left_to_fenced(htlc.hash)) {
             self.step.alarms.push(Alarm::SettledWithoutDecision(key));
         }
     }
 
     /// Records that a decided HTLC is final or that its outcome cannot be determined. The first final outcome is never
     /// overwritten.
-    pub(in crate::machine) fn finish_htlc(&mut self, key: CircuitKey, state: FinalState) {
-        let change = self.records().change_htlc(&key, |htlc| {
+    pub(crate) fn finish_htlc(&mut self, key: CircuitKey, state: FinalState) {
+        let change = self.edit().change_htlc(&key, |htlc| {
             let former = htlc.final_state;
             if former == state || former.is_final() {
                 return Err(state.is_final() && is_settled(former) != is_settled(state));
@@ -153,7 +153,7 @@ impl ReceivingHandler<'_> {
             Some(Ok((hash, amount_msat))) => {
                 self.emit(hash, EventKind::HtlcFinal { key, state });
                 if is_settled(state) {
-                    self.records().change_invoice(&hash, |invoice| {
+                    self.edit().change_invoice(&hash, |invoice| {
                         let received = invoice.received_msat.0.saturating_add(amount_msat.0);
                         precondition!(invoice.set.as_ref().is_some_and(|set| received <= set.sum_msat.0));
                         invoice.received_msat = Msat(received);
@@ -170,21 +170,22 @@ impl ReceivingHandler<'_> {
 
     /// Marks the invoice SETTLED once all HTLCs of its decided set are final, or PARTIAL if any of them is lost.
     pub(super) fn finish_invoice(&mut self, hash: PaymentHash) {
-        let Some(invoice) = self.core.invoice(&hash) else { return };
+        let Some(invoice) = self.receiving.invoice(&hash) else { return };
         let Some(set) = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling) else {
             return;
         };
-        let ends = |key| self.core.htlcs.get(key).map_or(FinalState::Unconfirmed, |htlc| htlc.final_state);
+        let ends =
+            |key| self.receiving.htlcs.get(key).map_or(FinalState::Unconfirmed, |htlc| htlc.final_state);
         let lacks_parts = self.lacks_proved_parts(&hash);
-        let waits = lacks_parts && self.extended.may_parts_follow();
+        let waits = lacks_parts && self.restore.may_parts_follow();
         if waits || !set.parts.iter().map(ends).all(FinalState::is_final) {
             return;
         }
         let complete = !lacks_parts && set.parts.iter().map(ends).all(is_settled);
         let received_msat = invoice.received_msat;
         self.assign_settle_index(&hash);
-        let time_ms = self.core.time_ms;
-        self.records().change_invoice(&hash, |invoice| {
+        let time_ms = self.now.time_ms;
+        self.edit().change_invoice(&hash, |invoice| {
             invoice.state = if complete { InvoiceState::Settled } else { InvoiceState::Partial };
             invoice.finalized_at_ms = time_ms;
         });
@@ -197,7 +198,7 @@ impl ReceivingHandler<'_> {
     }
 
     /// Applies an operator's resolution to an HTLC whose outcome LND cannot report.
-    pub(in crate::machine) fn resolve_htlc(&mut self, key: CircuitKey, settled: bool) -> Reply {
+    pub(crate) fn resolve_htlc(&mut self, key: CircuitKey, settled: bool) -> Reply {
         let rejected = |why: &str| Reply::Rejected(Rejection::Htlc(key, why.to_owned()));
         let state = if settled { FinalState::OperatorSettled } else { FinalState::OperatorLost };
         let Some(htlc) = self.known_htlc(&key) else { return rejected("is not known") };
@@ -218,7 +219,7 @@ impl ReceivingHandler<'_> {
                 if htlc.verdict.is_none() {
                     self.drop_part(key);
                 }
-                self.records().change_htlc(&key, |htlc| htlc.final_state = state);
+                self.edit().change_htlc(&key, |htlc| htlc.final_state = state);
                 self.emit(hash, EventKind::HtlcFinal { key, state });
             }
         }
@@ -228,7 +229,7 @@ impl ReceivingHandler<'_> {
     /// Returns whether LND can no longer be expected to report this HTLC's outcome.
     fn needs_operator(&self, htlc: &Htlc) -> bool {
         let last = htlc.incoming_expiry.saturating_add(UNCONFIRMED_AFTER_BLOCKS);
-        let over = self.heights().certain_height(&htlc.key.node).is_some_and(|height| height > last);
+        let over = self.nodes().certain_height(&htlc.key.node).is_some_and(|height| height > last);
         over || htlc.final_state == FinalState::Unconfirmed
     }
 

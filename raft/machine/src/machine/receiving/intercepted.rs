@@ -4,19 +4,18 @@
 //! once, however often LND replays the HTLC.
 
 use super::ReceivingHandler;
+use super::command::ProposedHtlc;
+use super::internal::refused;
 use super::junk_parts::{JoinPlan, Misfit};
 use super::sets::SetFailure;
-use crate::machine::command::ProposedHtlc;
-use crate::machine::internal::refused;
-use crate::machine::level;
+use crate::machine::model::parts::CustomRecords;
+use crate::machine::model::payment::{Failure, FailureReason};
+use crate::machine::model::reply::{HtlcReply, Rejection, Reply};
 use crate::machine::model::{
     ACCEPT_SLACK_BLOCKS, DetailsCause, FailReason, FinalState, FrontNode, Htlc, Invoice, InvoiceKind,
     InvoiceState, InvoiceTerms, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS, TemporaryCause, Verdict,
 };
-use crate::machine::parts::CustomRecords;
-use crate::machine::recovery::Admission;
-use crate::machine::reply::{HtlcReply, Rejection, Reply};
-use crate::machine::sending::{Failure, FailureReason};
+use crate::machine::restore::Admission;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, SessionId};
 
@@ -44,13 +43,13 @@ impl From<Misfit> for JoinRefusal {
 }
 
 impl ReceivingHandler<'_> {
-    pub(in crate::machine) fn receive_htlcs(
+    pub(crate) fn receive_htlcs(
         &mut self,
         node: NodePubkey,
         session: SessionId,
         htlcs: &[ProposedHtlc],
     ) -> Reply {
-        let Some(front) = self.core.front_nodes.get(&node) else {
+        let Some(front) = self.cluster.front_nodes.get(&node) else {
             return Reply::Rejected(Rejection::UnknownFrontNode(node));
         };
         let current = front.session.as_ref().is_some_and(|known| known.id == session);
@@ -62,9 +61,9 @@ impl ReceivingHandler<'_> {
         if current {
             for proposed in htlcs {
                 let key = key_of(proposed);
-                if self.core.htlcs.contains_key(&key) {
+                if self.receiving.htlcs.contains_key(&key) {
                     self.receive_again(key, session, is_on_chain(proposed));
-                } else if !self.recalled.has_htlc(&key) {
+                } else if !self.step.loaded.has_htlc(&key) {
                     self.receive_new(key, session, proposed);
                 }
             }
@@ -84,7 +83,7 @@ impl ReceivingHandler<'_> {
     /// that was reported gone is therefore held again (LND restarted before its own failure took effect), unless its
     /// resolution is final.
     fn receive_again(&mut self, key: CircuitKey, session: SessionId, on_chain: bool) {
-        let undecided = self.records().change_htlc(&key, |htlc| {
+        let undecided = self.edit().change_htlc(&key, |htlc| {
             htlc.session = session;
             htlc.on_chain |= on_chain;
             if !htlc.final_state.is_final() {
@@ -103,11 +102,13 @@ impl ReceivingHandler<'_> {
 
     fn receive_new(&mut self, key: CircuitKey, session: SessionId, proposed: &ProposedHtlc) {
         let mut htlc = new_htlc(key, session, proposed);
-        let checked = if self.refusals.names(&key) {
+        let checked = if self.receiving.refusals.names(&key) {
             Err(JoinRefusal::GivenUp)
         } else if self.join_proved_set(htlc.clone(), proposed) {
             return;
-        } else if self.refusals.is_below_floor(&key) && !self.may_be_accepted_before_restore(&key, proposed) {
+        } else if self.receiving.refusals.is_below_floor(&key)
+            && !self.may_be_accepted_before_restore(&key, proposed)
+        {
             Err(JoinRefusal::GivenUp)
         } else {
             self.check_new(key, proposed)
@@ -115,7 +116,7 @@ impl ReceivingHandler<'_> {
         let Err(refusal) = checked else {
             return self.join_set(htlc, proposed.total_msat);
         };
-        let height = self.heights().height_for(&key.node).unwrap_or(0);
+        let height = self.nodes().height_for(&key.node).unwrap_or(0);
         htlc.verdict = Some(Verdict::Fail(match refusal {
             JoinRefusal::Details(DetailsCause::AlreadyPaid) if self.may_need_another_part(&proposed.hash) => {
                 return;
@@ -125,8 +126,8 @@ impl ReceivingHandler<'_> {
             JoinRefusal::NoRoom | JoinRefusal::GivenUp => FailReason::MppTimeout,
             JoinRefusal::NotYet => return,
         }));
-        htlc.decided_at_index = self.core.applied.index;
-        self.records().insert_htlc(htlc);
+        htlc.decided_at_index = self.now.applied.index;
+        self.edit().insert_htlc(htlc);
         self.step.nodes.insert(key.node);
     }
 
@@ -145,7 +146,7 @@ impl ReceivingHandler<'_> {
         let undetermined = is_pending_hold || self.sets().is_set_undetermined(&proposed.hash);
         match admission {
             Admission::Wait => return Err(JoinRefusal::NotYet),
-            Admission::PendingHold(backup_height) => self.revive_hold((&key, proposed), backup_height)?,
+            Admission::PendingHold(backup_height) => self.revive_hold(&key, proposed, backup_height)?,
             _ if is_on_chain(proposed) => return Err(JoinRefusal::Details(DetailsCause::OnChain)),
             Admission::Refused(cause) => return Err(JoinRefusal::Details(cause)),
             Admission::Regular if undetermined => {}
@@ -159,7 +160,7 @@ impl ReceivingHandler<'_> {
         }
         let unknown = || JoinRefusal::Details(DetailsCause::UnknownInvoice);
         check_secret(self.known_invoice(&proposed.hash).ok_or_else(unknown)?, proposed)?;
-        let resists_jamming = self.extended.feature_level() >= level::JAMMING;
+        let resists_jamming = self.rules.competing_sets;
         if resists_jamming {
             self.accept_deferred_set(proposed.hash, proposed.total_msat);
         }
@@ -174,12 +175,12 @@ impl ReceivingHandler<'_> {
             self.check_only_set(invoice, proposed, most_msat)?;
             None
         };
-        if invoice.needs_preimage() && !undetermined && !self.holds.admit(&key.node, key.chan_id) {
+        if invoice.needs_preimage() && !undetermined && !self.cluster.admits_holds(&key.node, key.chan_id) {
             return Err(JoinRefusal::Temporary(TemporaryCause::GateClosed));
         }
         let completes = plan.as_ref().is_some_and(|plan| plan.completes);
-        let held = self.index.held.get(&(key.node, key.chan_id)).copied().unwrap_or(0);
-        if held >= self.core.settings.held_per_channel_max
+        let held = self.receiving.index.held.get(&(key.node, key.chan_id)).copied().unwrap_or(0);
+        if held >= self.cluster.settings.held_per_channel_max
             || (!undetermined && self.exceeds_own_slots(&key, invoice, completes))
         {
             return Err(JoinRefusal::Temporary(TemporaryCause::ChannelFull));
@@ -200,7 +201,7 @@ impl ReceivingHandler<'_> {
     }
 
     /// Checks the HTLC of an internal payment, and fails the invoice's incomplete sets, as a complete set does.
-    pub(in crate::machine) fn clear_for_internal(
+    pub(crate) fn clear_for_internal(
         &mut self,
         key: CircuitKey,
         proposed: &ProposedHtlc,
@@ -226,7 +227,7 @@ impl ReceivingHandler<'_> {
     }
 
     /// Adds the HTLC of an internal payment to its reserved invoice, which accepts it.
-    pub(in crate::machine) fn join_internal(
+    pub(crate) fn join_internal(
         &mut self,
         key: CircuitKey,
         proposed: &ProposedHtlc,
@@ -234,7 +235,7 @@ impl ReceivingHandler<'_> {
         settles: bool,
     ) {
         self.join_set(new_htlc(key, 0, proposed), proposed.total_msat);
-        if let Some(part) = self.parts.get_mut(&proposed.hash).and_then(|parts| parts.last_mut()) {
+        if let Some(part) = self.receiving.parts.get_mut(&proposed.hash).and_then(|parts| parts.last_mut()) {
             part.custom_records = records;
         }
         if settles {
@@ -245,7 +246,7 @@ impl ReceivingHandler<'_> {
 
     fn check_expiry(&self, key: &CircuitKey, proposed: &ProposedHtlc) -> Result<(), JoinRefusal> {
         let height = self.current_height(key)?;
-        let is_early = has_enough_blocks(proposed, height, self.core.settings.margin_blocks);
+        let is_early = has_enough_blocks(proposed, height, self.cluster.settings.margin_blocks);
         is_early.then_some(()).ok_or(JoinRefusal::Details(DetailsCause::TooSoon))
     }
 
@@ -253,10 +254,11 @@ impl ReceivingHandler<'_> {
     /// hold invoice if the restore lost it.
     fn revive_hold(
         &mut self,
-        (key, proposed): (&CircuitKey, &ProposedHtlc),
+        key: &CircuitKey,
+        proposed: &ProposedHtlc,
         backup_height: BlockHeight,
     ) -> Result<(), JoinRefusal> {
-        let margin_blocks = self.core.settings.margin_blocks;
+        let margin_blocks = self.cluster.settings.margin_blocks;
         let deadline =
             proposed.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA).saturating_sub(margin_blocks);
         if self.current_height(key)? >= deadline || !has_enough_blocks(proposed, backup_height, margin_blocks)
@@ -264,29 +266,29 @@ impl ReceivingHandler<'_> {
             return Err(JoinRefusal::Details(DetailsCause::TooSoon));
         }
         if self.known_invoice(&proposed.hash).is_none() {
-            self.recovery.note_revived(proposed.hash);
+            self.restore.note_revived(proposed.hash);
             self.create_from_htlc(proposed);
         }
         Ok(())
     }
 
     fn current_height(&self, key: &CircuitKey) -> Result<BlockHeight, JoinRefusal> {
-        let front = self.core.front_nodes.get(&key.node);
+        let front = self.cluster.front_nodes.get(&key.node);
         front
-            .and_then(|front: &FrontNode| self.heights().accept_height(front))
+            .and_then(|front: &FrontNode| self.nodes().accept_height(front))
             .ok_or_else(|| self.without_height())
     }
 
     /// Chooses the response when no height is known. Waiting is better than failing, because a payer avoids the front
     /// node for minutes after a failure.
     fn without_height(&self) -> JoinRefusal {
-        let waits = self.extended.feature_level() >= level::HEIGHTS && !planted(Mutant::RefusesWithoutHeight);
+        let waits = self.rules.waits_for_heights && !planted(Mutant::RefusesWithoutHeight);
         if waits { JoinRefusal::NotYet } else { JoinRefusal::Temporary(TemporaryCause::NoHeight) }
     }
 
     /// Returns whether the HTLC is for an application that can no longer learn of a payment: see `removal`.
     fn is_for_removed(&self, proposed: &ProposedHtlc) -> bool {
-        self.extended.feature_level() >= level::SAFE_REMOVAL
+        self.rules.safe_removal
             && proposed.terms.owner(&proposed.secret).is_some_and(|owner| self.applications.is_removed(owner))
     }
 
@@ -295,17 +297,17 @@ impl ReceivingHandler<'_> {
         match proposed.terms.kind {
             InvoiceKind::Stored | InvoiceKind::Hold => {
                 let unknown = JoinRefusal::Details(DetailsCause::UnknownInvoice);
-                let new = self.extended.provisional.get(proposed).ok_or(unknown)?.clone();
+                let new = self.receiving.provisional.get(proposed).ok_or(unknown)?.clone();
                 check_total(&new.terms, proposed)?;
                 // An incomplete payment costs its payer nothing, so it may use only half of the owner's limit.
                 if proposed.outgoing_amount_msat < proposed.total_msat && self.check_owner(&new, 2).is_err() {
                     return Err(JoinRefusal::NoRoom);
                 }
-                self.extended.provisional.remove(proposed);
+                self.receiving.provisional.remove(proposed);
                 self.store(new, None);
                 Ok(())
             }
-            InvoiceKind::Stateless if self.core.time_ms >= proposed.terms.expires_at_ms => {
+            InvoiceKind::Stateless if self.now.time_ms >= proposed.terms.expires_at_ms => {
                 Err(JoinRefusal::Details(DetailsCause::Expired))
             }
             InvoiceKind::Stateless => {
@@ -317,10 +319,10 @@ impl ReceivingHandler<'_> {
 
     fn check_state(&self, invoice: &Invoice) -> Result<(), JoinRefusal> {
         let is_reserved =
-            self.extended.internal.is_reserved(&invoice.hash) && !planted(Mutant::InternalSharesInvoice);
+            self.receiving.internal.is_reserved(&invoice.hash) && !planted(Mutant::InternalSharesInvoice);
         match invoice.state {
             InvoiceState::Open if is_reserved => Err(JoinRefusal::Details(DetailsCause::AlreadyPaid)),
-            InvoiceState::Open if self.core.time_ms < invoice.terms.expires_at_ms => Ok(()),
+            InvoiceState::Open if self.now.time_ms < invoice.terms.expires_at_ms => Ok(()),
             InvoiceState::Open | InvoiceState::Expired => Err(JoinRefusal::Details(DetailsCause::Expired)),
             InvoiceState::Canceled => Err(JoinRefusal::Details(DetailsCause::Canceled)),
             InvoiceState::Accepted
@@ -345,7 +347,7 @@ impl ReceivingHandler<'_> {
         let sum_msat = set.map_or(Msat::ZERO, |set| set.sum_msat);
         let sum_msat = sum_msat.checked_add(proposed.outgoing_amount_msat).ok_or_else(too_much)?;
         let parts = set.map_or(0, |set| set.parts.len());
-        let parts_max = usize::try_from(self.core.settings.parts_per_set_max).unwrap_or(usize::MAX);
+        let parts_max = usize::try_from(self.cluster.settings.parts_per_set_max).unwrap_or(usize::MAX);
         if sum_msat > most_msat || parts >= parts_max {
             return Err(too_much());
         }
@@ -386,7 +388,7 @@ fn check_total(terms: &InvoiceTerms, proposed: &ProposedHtlc) -> Result<Msat, Jo
 }
 
 /// Returns whether the HTLC is on chain, where it can only be settled, not failed.
-pub(in crate::machine) fn is_on_chain(proposed: &ProposedHtlc) -> bool {
+pub(crate) fn is_on_chain(proposed: &ProposedHtlc) -> bool {
     proposed.on_chain || proposed.auto_fail_height >= proposed.incoming_expiry
 }
 

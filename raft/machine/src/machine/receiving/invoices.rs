@@ -3,19 +3,22 @@
 //! A payment hash can be used only once. A stateless invoice is created by its first HTLC. Canceling it before then
 //! leaves a *tombstone*, a CANCELED record without an `add_index`, so that no later HTLC can pay it.
 
+use super::command::{CancelScope, NewInvoice, ProposedHtlc};
 use super::sets::SetFailure;
 use super::{ReceivingHandler, SetView};
 use crate::machine::applications::Application;
-use crate::machine::command::{CancelScope, NewInvoice, ProposedHtlc};
-use crate::machine::level;
+use crate::machine::model::reply::{Rejection, Reply, invalid};
 use crate::machine::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
-use crate::machine::reply::{Rejection, Reply, invalid};
 use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, PaymentHash, PaymentSecret, Preimage, Scope, SetId};
 
+/// The maximum number of deleted invoices whose records are still stored. Use the retention period to remove invoices
+/// in bulk.
+pub const DELETED_MAX: usize = 100_000;
+
 impl ReceivingHandler<'_> {
     /// Stores a new invoice. `preimage` is a caller-supplied preimage with which the cluster settles the invoice.
-    pub(in crate::machine) fn add_invoice(&mut self, new: &NewInvoice, preimage: Option<&Preimage>) -> Reply {
+    pub(crate) fn add_invoice(&mut self, new: &NewInvoice, preimage: Option<&Preimage>) -> Reply {
         if self.known_invoice(&new.hash).is_some() {
             return Reply::Rejected(Rejection::InvoiceExists(new.hash));
         }
@@ -25,7 +28,7 @@ impl ReceivingHandler<'_> {
         if preimage.is_some() && new.terms.kind != InvoiceKind::Hold {
             return invalid("this invoice has a preimage of its own");
         }
-        if self.core.time_ms >= new.terms.expires_at_ms {
+        if self.now.time_ms >= new.terms.expires_at_ms {
             return invalid("the invoice is expired already");
         }
         if let Err(rejection) = self.check_owner(new, 1) {
@@ -47,7 +50,10 @@ impl ReceivingHandler<'_> {
         let Some(owner) = new.terms.owner(&new.secret) else { return Ok(()) };
         check_open_limit(
             self.applications.active(owner)?,
-            self.ownership.open_stored(&self.index.owned, owner).saturating_mul(weight),
+            self.applications
+                .ownership
+                .open_stored(&self.receiving.index.owned, owner)
+                .saturating_mul(weight),
         )
     }
 
@@ -58,10 +64,10 @@ impl ReceivingHandler<'_> {
     }
 
     fn number_and_insert(&mut self, mut invoice: Invoice) -> u64 {
-        let (hash, add_index) = (invoice.hash, self.core.last_add_index.saturating_add(1));
-        self.core.last_add_index = add_index;
+        let (hash, add_index) = (invoice.hash, self.receiving.last_add_index.saturating_add(1));
+        self.receiving.last_add_index = add_index;
         invoice.add_index = add_index;
-        self.records().insert_invoice(invoice);
+        self.edit().insert_invoice(invoice);
         self.emit(hash, EventKind::Added);
         add_index
     }
@@ -73,12 +79,13 @@ impl ReceivingHandler<'_> {
             terms,
             state: InvoiceState::Open,
             payment_request: String::new(),
+            offer_payment: None,
             description: String::new(),
             description_hash: None,
             add_index: 0,
             decision_index: 0,
             settle_index: 0,
-            created_at_ms: self.core.time_ms,
+            created_at_ms: self.now.time_ms,
             decided_at_ms: 0,
             finalized_at_ms: 0,
             attempt: 0,
@@ -88,7 +95,7 @@ impl ReceivingHandler<'_> {
         }
     }
 
-    pub(in crate::machine) fn cancel_invoice(&mut self, hash: PaymentHash, scope: &CancelScope) -> Reply {
+    pub(crate) fn cancel_invoice(&mut self, hash: PaymentHash, scope: &CancelScope) -> Reply {
         if let Some(reply) = cancel_without_effect(self.sets(), hash, scope, self.known_invoice(&hash)) {
             return reply;
         }
@@ -103,25 +110,25 @@ impl ReceivingHandler<'_> {
     }
 
     /// Returns whether the invoice with this hash gives way to a stateless one with these terms: see `squatters`.
-    pub(in crate::machine) fn may_displace(
+    pub(crate) fn may_displace(
         &self,
         hash: &PaymentHash,
         terms: &InvoiceTerms,
         secret: &PaymentSecret,
     ) -> bool {
         self.known_invoice(hash).is_some_and(|invoice| invoice.gives_way_to(terms, secret))
-            && self.core.time_ms < terms.expires_at_ms
+            && self.now.time_ms < terms.expires_at_ms
             // These invoices are as good as accepted.
-            && !(self.extended.internal.is_reserved(hash) || self.is_protected(hash) || self.awaits_hold_parts(hash))
-            && !self.awaits_fenced_settle(*hash)
+            && !(self.receiving.internal.is_reserved(hash) || self.is_protected(hash) || self.awaits_hold_parts(hash))
+            && !self.restore.awaits_fenced_settle(self.cluster, *hash)
     }
 
     fn cancel_undecided(&mut self, hash: PaymentHash) {
-        let time_ms = self.core.time_ms;
-        if self.core.invoice(&hash).is_some_and(|invoice| invoice.set.is_some()) {
+        let time_ms = self.now.time_ms;
+        if self.receiving.invoice(&hash).is_some_and(|invoice| invoice.set.is_some()) {
             return self.fail_set(hash, SetFailure::Canceled);
         }
-        self.records().change_invoice(&hash, |invoice| {
+        self.edit().change_invoice(&hash, |invoice| {
             invoice.state = InvoiceState::Canceled;
             invoice.finalized_at_ms = time_ms;
         });
@@ -132,14 +139,34 @@ impl ReceivingHandler<'_> {
     fn insert_tombstone(&mut self, hash: PaymentHash, terms: InvoiceTerms, secret: &PaymentSecret) {
         let mut invoice = self.blank_invoice(hash, secret.clone(), terms);
         invoice.state = InvoiceState::Canceled;
-        invoice.finalized_at_ms = self.core.time_ms;
-        self.records().insert_invoice(invoice);
+        invoice.finalized_at_ms = self.now.time_ms;
+        self.edit().insert_invoice(invoice);
         self.emit(hash, EventKind::Canceled);
+    }
+
+    /// Hides a canceled or expired invoice. Its record remains until the retention period has passed.
+    pub(crate) fn delete_invoice(&mut self, hash: PaymentHash) -> Reply {
+        let Some((state, owner)) = self.known_invoice(&hash).map(|invoice| (invoice.state, invoice.owner()))
+        else {
+            return Reply::Rejected(Rejection::UnknownInvoice(hash));
+        };
+        if !matches!(state, InvoiceState::Canceled | InvoiceState::Expired) {
+            return Reply::Rejected(Rejection::WrongState(state));
+        }
+        if self.receiving.deleted.len() >= DELETED_MAX {
+            return invalid(format!(
+                "{DELETED_MAX} invoices are deleted already: set keep_finished_ms, which forgets all that have ended"
+            ));
+        }
+        if self.receiving.deleted.insert(hash) && self.rules.shares {
+            self.applications.shares.count_deleted(owner, 1);
+        }
+        Reply::Done
     }
 }
 
 /// Checks the operator's limit for an application that has `open` stored invoices.
-pub(in crate::machine) fn check_open_limit(owner: &Application, open: u64) -> Result<(), Rejection> {
+pub(crate) fn check_open_limit(owner: &Application, open: u64) -> Result<(), Rejection> {
     match owner.settings.open_invoices_max {
         Some(most) if open >= most => Err(Rejection::LimitReached(format!(
             "the application has reached its limit of {most} open invoices: cancel some, or let them expire"
@@ -149,31 +176,30 @@ pub(in crate::machine) fn check_open_limit(owner: &Application, open: u64) -> Re
 }
 
 /// Returns the reply to a cancel request that changes nothing, or `None` if the request takes effect.
-pub(in crate::machine) fn cancel_without_effect(
+pub(crate) fn cancel_without_effect(
     sets: SetView<'_>,
     hash: PaymentHash,
     scope: &CancelScope,
     invoice: Option<&Invoice>,
 ) -> Option<Reply> {
-    if sets.index.sets.contains(&hash) && sets.awaits_ends(&hash) {
+    if sets.receiving.index.sets.contains(&hash) && sets.awaits_ends(&hash) {
         return Some(invalid(
             "HTLCs are in doubt after a restoration: cancel when LND has said how they ended",
         ));
     }
     let rejection = match (scope, invoice) {
         (CancelScope::Unseen { terms, .. }, None) if terms.kind == InvoiceKind::Stateless => {
-            (sets.core.time_ms >= terms.expires_at_ms).then_some(Rejection::WrongState(InvoiceState::Expired))
+            (sets.now.time_ms >= terms.expires_at_ms).then_some(Rejection::WrongState(InvoiceState::Expired))
         }
         (_, None) => Some(Rejection::UnknownInvoice(hash)),
         // Another client can use the hash of a stateless invoice for a hold invoice.
         (CancelScope::Unseen { terms, .. }, Some(invoice))
-            if sets.extended.feature_level() >= level::SQUATTERS && invoice.terms.kind != terms.kind =>
+            if sets.rules.squatters && invoice.terms.kind != terms.kind =>
         {
             Some(Rejection::UnknownInvoice(hash))
         }
         (CancelScope::Unseen { terms, secret }, Some(invoice))
-            if sets.extended.feature_level() >= level::APPLICATIONS
-                && !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
+            if sets.rules.applications && !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
         {
             Some(Rejection::UnknownInvoice(hash))
         }
@@ -181,7 +207,7 @@ pub(in crate::machine) fn cancel_without_effect(
         (CancelScope::Invoice | CancelScope::Unseen { .. }, Some(invoice)) => match invoice.state {
             InvoiceState::Canceled => return Some(Reply::Done),
             InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => None,
-            InvoiceState::Open if sets.extended.internal.is_promised(&hash) => {
+            InvoiceState::Open if sets.receiving.internal.is_promised(&hash) => {
                 Some(Rejection::WrongState(InvoiceState::Settling))
             }
             InvoiceState::Open | InvoiceState::Accepted => None,
@@ -206,5 +232,28 @@ fn set_refusal(invoice: &Invoice, set_id: Option<SetId>) -> Option<Rejection> {
         (Some(_), InvoiceState::Settling | InvoiceState::Settled | InvoiceState::Partial) => {
             Some(Rejection::WrongState(invoice.state))
         }
+    }
+}
+
+impl Invoice {
+    /// Returns whether this unpaid hold invoice must give way to an invoice with its hash, these terms and this secret.
+    #[must_use]
+    pub(crate) fn gives_way_to(&self, terms: &InvoiceTerms, secret: &PaymentSecret) -> bool {
+        let is_unpaid = match self.state {
+            InvoiceState::Open | InvoiceState::Canceled | InvoiceState::Expired => true,
+            InvoiceState::Accepted => planted(Mutant::DisplacesAccepted),
+            InvoiceState::Settling | InvoiceState::Settled | InvoiceState::Partial => false,
+        };
+        (self.terms.kind, terms.kind) == (InvoiceKind::Hold, InvoiceKind::Stateless)
+            && is_unpaid
+            && !Scope::of(self.owner()).includes(terms.owner(secret))
+    }
+
+    /// Returns whether this finished invoice had given way to the paid invoice of a receipt.
+    #[must_use]
+    pub fn is_hidden_by(&self, paid: &Self) -> bool {
+        self.state != InvoiceState::Open
+            && paid.state.is_decided()
+            && self.gives_way_to(&paid.terms, &paid.secret)
     }
 }

@@ -9,9 +9,8 @@
 //! occupy slots outside the share of incomplete sets.
 
 use super::ReceivingHandler;
+use super::command::ProposedHtlc;
 use super::sets::SetFailure;
-use crate::machine::command::ProposedHtlc;
-use crate::machine::level;
 use crate::machine::model::{EventKind, FinalState, HtlcSet, Invoice, InvoiceState};
 use crate::types::{CircuitKey, Msat, PaymentHash};
 
@@ -64,7 +63,7 @@ impl ReceivingHandler<'_> {
         if !plan.completes && !fits(&[]) {
             plan.released = set.parts.iter().copied().filter(|key| !self.counts_in(hash, set, key)).collect();
         }
-        let parts_max = usize::try_from(self.core.settings.parts_per_set_max).unwrap_or(usize::MAX);
+        let parts_max = usize::try_from(self.cluster.settings.parts_per_set_max).unwrap_or(usize::MAX);
         let staying = set.parts.len().saturating_sub(plan.released.len());
         if staying >= parts_max {
             let movable = set
@@ -102,7 +101,7 @@ impl ReceivingHandler<'_> {
     fn counts(&self, hash: &PaymentHash, key: &CircuitKey, amount_msat: Msat, total_msat: Msat) -> bool {
         !self.is_on_inactive_channel(key)
             || amount_msat >= total_msat
-            || self.core.invoice(hash).is_some_and(Invoice::needs_preimage)
+            || self.receiving.invoice(hash).is_some_and(Invoice::needs_preimage)
             || self.is_protected(hash)
     }
 
@@ -114,7 +113,8 @@ impl ReceivingHandler<'_> {
     /// invoice also waits for parts that are undetermined: the original cluster may have failed them, and accepting it is a
     /// commitment.
     pub(super) fn must_wait(&self, hash: &PaymentHash) -> bool {
-        let Some((invoice, set)) = self.core.invoice(hash).zip(self.sets().sets_of(hash).next()) else {
+        let Some((invoice, set)) = self.receiving.invoice(hash).zip(self.receiving.sets_of(hash).next())
+        else {
             return false;
         };
         set.parts.iter().any(|key| !self.counts_in(hash, set, key))
@@ -122,13 +122,14 @@ impl ReceivingHandler<'_> {
     }
 
     /// Accepts the complete sets that waited for a channel, or for the reconciliation after a restore.
-    pub(in crate::machine) fn accept_deferred_sets(&mut self) {
-        if self.extended.feature_level() < level::JAMMING {
+    pub(crate) fn accept_deferred_sets(&mut self) {
+        if !self.rules.competing_sets {
             return;
         }
-        let open = self.sets().undecided_sets().filter(|invoice| invoice.state == InvoiceState::Open);
-        let is_complete =
-            |invoice: &&Invoice| self.sets().sets_of(&invoice.hash).any(|set| set.sum_msat >= set.total_msat);
+        let open = self.receiving.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Open);
+        let is_complete = |invoice: &&Invoice| {
+            self.receiving.sets_of(&invoice.hash).any(|set| set.sum_msat >= set.total_msat)
+        };
         for hash in open.filter(is_complete).map(|invoice| invoice.hash).collect::<Vec<_>>() {
             let mut totals = self.totals_of(&hash);
             totals.sort_unstable();
@@ -140,8 +141,9 @@ impl ReceivingHandler<'_> {
 
     /// Accepts the invoice's set with this total, if it no longer has to wait. Returns whether it did.
     pub(super) fn accept_deferred_set(&mut self, hash: PaymentHash, total_msat: Msat) -> bool {
-        let may_accept = self.core.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open)
-            && !self.is_protected(&hash);
+        let may_accept =
+            self.receiving.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open)
+                && !self.is_protected(&hash);
         let set =
             self.set_with_total(&hash, total_msat).filter(|set| may_accept && set.sum_msat >= total_msat);
         let Some(surplus) = set.and_then(|set| self.surplus(&hash, set, Msat::ZERO)) else { return false };
@@ -154,9 +156,10 @@ impl ReceivingHandler<'_> {
     /// junk part cannot make a payment time out as soon as it arrives.
     pub(super) fn time_out_parts(&mut self, hash: PaymentHash, total_msat: Msat) {
         let Some(set) = self.set_with_total(&hash, total_msat) else { return };
-        let latest_ms = self.core.time_ms.saturating_sub(self.core.settings.mpp_timeout_ms / 2);
-        let is_old =
-            |key: &CircuitKey| self.competing.arrivals.get(key).is_none_or(|one| one.at_ms <= latest_ms);
+        let latest_ms = self.now.time_ms.saturating_sub(self.cluster.settings.mpp_timeout_ms / 2);
+        let is_old = |key: &CircuitKey| {
+            self.receiving.competing.arrivals.get(key).is_none_or(|one| one.at_ms <= latest_ms)
+        };
         let old: Vec<_> = set.parts.iter().copied().filter(is_old).collect();
         self.release_parts(hash, total_msat, &old);
     }
@@ -171,14 +174,15 @@ impl ReceivingHandler<'_> {
     /// Fails an undecided HTLC that went on chain. An incomplete set continues without it, because it may be junk. An
     /// accepted set needs each of its parts, so it fails, unless it pays a hold invoice.
     pub(super) fn fail_on_chain_part(&mut self, key: CircuitKey) {
-        let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
+        let Some(htlc) = self.receiving.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
         let (hash, failure) = (htlc.hash, SetFailure::OnChain(key));
         if self.keeps_on_chain_parts(&hash) {
             return;
         }
         self.select_set_of(&key);
-        let is_open = self.core.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open);
-        if is_open && self.extended.feature_level() >= level::ON_CHAIN_PARTS {
+        let is_open =
+            self.receiving.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open);
+        if is_open && self.rules.on_chain_parts {
             self.fail_some_parts(hash, &[key], failure);
         } else {
             self.fail_set(hash, failure);
@@ -187,18 +191,19 @@ impl ReceivingHandler<'_> {
 
     /// Fails these parts of the selected set, and restarts its MPP timeout from the oldest remaining part.
     fn fail_some_parts(&mut self, hash: PaymentHash, keys: &[CircuitKey], failure: SetFailure) {
-        let parts = self.sets().sets_of(&hash).take(1).flat_map(|set| &set.parts);
-        let staying =
-            parts.filter(|key| !keys.contains(key)).filter_map(|key| self.competing.arrivals.get(key));
+        let parts = self.receiving.sets_of(&hash).take(1).flat_map(|set| &set.parts);
+        let staying = parts
+            .filter(|key| !keys.contains(key))
+            .filter_map(|key| self.receiving.competing.arrivals.get(key));
         let Some(started_at_ms) = staying.map(|arrival| arrival.at_ms).min() else {
             return self.fail_set(hash, failure);
         };
         for key in keys {
-            let height = self.heights().height_for(&key.node).unwrap_or(0);
+            let height = self.nodes().height_for(&key.node).unwrap_or(0);
             self.remove_part(*key, failure.reason(key, height));
         }
         self.emit_departures(hash, keys);
-        self.records().change_invoice(&hash, |invoice| {
+        self.edit().change_invoice(&hash, |invoice| {
             invoice.set.iter_mut().for_each(|set| set.started_at_ms = started_at_ms);
         });
     }
@@ -215,11 +220,11 @@ impl ReceivingHandler<'_> {
     }
 
     pub(super) fn amount_of(&self, key: &CircuitKey) -> Msat {
-        self.core.htlcs.get(key).map_or(Msat::ZERO, |htlc| htlc.outgoing_amount_msat)
+        self.receiving.htlcs.get(key).map_or(Msat::ZERO, |htlc| htlc.outgoing_amount_msat)
     }
 
     fn is_on_inactive_channel(&self, key: &CircuitKey) -> bool {
-        let session = self.core.front_nodes.get(&key.node).and_then(|front| front.session.as_ref());
+        let session = self.cluster.front_nodes.get(&key.node).and_then(|front| front.session.as_ref());
         session.is_some_and(|session| session.inactive_channels.contains(&key.chan_id))
     }
 }

@@ -1,17 +1,15 @@
-//! Records the details of HTLCs that [`crate::machine::parts`] defines.
+//! Records the details of HTLCs that [`crate::machine::model::parts`] defines.
 
 use super::ReceivingHandler;
-use crate::machine::command::{HTLCS_PER_ENTRY_MAX, ProposedHtlc};
-use crate::machine::level;
-use crate::machine::model::{DetailsCause, FailReason, Htlc, Invoice};
-use crate::machine::offers::OfferPayment;
-use crate::machine::parts::{CustomRecords, FAILED_PARTS_MAX, Part, RECORD_BYTES_PER_ENTRY_MAX};
-use crate::machine::reply::{Reply, invalid};
+use super::command::{HTLCS_PER_ENTRY_MAX, ProposedHtlc};
+use crate::machine::model::parts::{CustomRecords, FAILED_PARTS_MAX, Part, RECORD_BYTES_PER_ENTRY_MAX};
+use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::{DetailsCause, FailReason, Htlc, Invoice, InvoiceKind, OfferPayment};
 use crate::types::{CircuitKey, Msat, NodePubkey, SessionId};
 
 impl ReceivingHandler<'_> {
     pub(super) fn record_part(&mut self, htlc: &Htlc, total_msat: Msat) {
-        if self.extended.feature_level() < level::PARTS {
+        if !self.rules.parts {
             return;
         }
         let part = Part {
@@ -19,22 +17,24 @@ impl ReceivingHandler<'_> {
             amount_msat: htlc.outgoing_amount_msat,
             total_msat,
             incoming_expiry: htlc.incoming_expiry,
-            joined_at_height: self.heights().height_for(&htlc.key.node),
-            joined_at_ms: self.core.time_ms,
+            joined_at_height: self.nodes().height_for(&htlc.key.node),
+            joined_at_ms: self.now.time_ms,
             failed_at_ms: None,
             custom_records: CustomRecords::default(),
         };
-        let parts = self.parts.entry(htlc.hash).or_default();
+        let parts = self.receiving.parts.entry(htlc.hash).or_default();
         parts.retain(|earlier| earlier.key != part.key);
         parts.push(part);
     }
 
     pub(super) fn record_failed_part(&mut self, key: &CircuitKey, reason: FailReason) {
-        let Some(parts) = self.core.htlcs.get(key).and_then(|htlc| self.parts.get_mut(&htlc.hash)) else {
+        let Some(parts) =
+            self.receiving.htlcs.get(key).and_then(|htlc| self.receiving.parts.get_mut(&htlc.hash))
+        else {
             return;
         };
         if let Some(part) = unfailed(parts, key) {
-            part.failed_at_ms = Some(self.core.time_ms);
+            part.failed_at_ms = Some(self.now.time_ms);
             if !matches!(reason, FailReason::IncorrectDetails { cause: DetailsCause::Canceled, .. }) {
                 part.custom_records = CustomRecords::default();
             }
@@ -46,11 +46,13 @@ impl ReceivingHandler<'_> {
     }
 
     /// Applies `OfferHtlcsWithRecords`. The records of an HTLC that joins no set are dropped.
-    pub(in crate::machine) fn receive_htlcs_with_records(
+    pub(crate) fn receive_htlcs_with_records(
         &mut self,
-        (node, session): (NodePubkey, SessionId),
+        node: NodePubkey,
+        session: SessionId,
         htlcs: &[ProposedHtlc],
         records: &[CustomRecords],
+        offer_payments: impl Iterator<Item = Option<OfferPayment>>,
     ) -> Reply {
         let size: usize = records.iter().map(CustomRecords::size).sum();
         if htlcs.len() > HTLCS_PER_ENTRY_MAX
@@ -60,12 +62,16 @@ impl ReceivingHandler<'_> {
             return invalid("too many HTLCs or custom records in one entry");
         }
         let reply = self.receive_htlcs(node, session, htlcs);
-        for (htlc, records) in htlcs.iter().zip(records).filter(|(_, records)| !records.0.is_empty()) {
+        for ((htlc, records), payment) in
+            htlcs.iter().zip(records).zip(offer_payments).filter(|((_, records), _)| !records.0.is_empty())
+        {
             let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
-            if let Some(part) = self.parts.get_mut(&htlc.hash).and_then(|parts| unfailed(parts, &key)) {
+            if let Some(part) =
+                self.receiving.parts.get_mut(&htlc.hash).and_then(|parts| unfailed(parts, &key))
+            {
                 part.custom_records.clone_from(records);
             }
-            if let Some(payment) = OfferPayment::in_records(records) {
+            if let Some(payment) = payment {
                 self.record_offer_payment(htlc, &payment);
             }
         }
@@ -73,18 +79,21 @@ impl ReceivingHandler<'_> {
     }
 
     /// Describes the invoice that an HTLC created for a BOLT 12 offer, even if that HTLC was failed.
-    pub(in crate::machine) fn record_offer_payment(&mut self, htlc: &ProposedHtlc, payment: &OfferPayment) {
-        let is_blank = |invoice: &Invoice| invoice.can_take_offer_payment() && invoice.secret == htlc.secret;
-        if self.extended.feature_level() < level::OFFERS
-            || !self.core.invoice(&htlc.hash).is_some_and(is_blank)
-        {
+    pub(crate) fn record_offer_payment(&mut self, htlc: &ProposedHtlc, payment: &OfferPayment) {
+        let is_blank = |invoice: &Invoice| {
+            invoice.terms.kind == InvoiceKind::Stateless
+                && invoice.offer_payment.is_none()
+                && invoice.secret == htlc.secret
+        };
+        if !self.rules.offers || !self.receiving.invoice(&htlc.hash).is_some_and(is_blank) {
             return;
         }
-        let description = self.offers.get(&payment.offer).map(|offer| offer.record.description.clone());
-        self.offers.last_event = Some(self.core.last_event);
-        self.records().change_invoice(&htlc.hash, |invoice| {
+        let description =
+            self.applications.offers.get(&payment.offer).map(|offer| offer.record.description.clone());
+        self.applications.offers.last_event = Some(self.receiving.last_event);
+        self.edit().change_invoice(&htlc.hash, |invoice| {
             invoice.description = description.unwrap_or_default();
-            invoice.set_offer_payment(payment);
+            invoice.offer_payment = Some(Box::new(payment.truncated()));
         });
     }
 }

@@ -11,53 +11,45 @@
 
 use super::ReceivingHandler;
 use super::timers::{highest_key, lowest_key};
-use crate::machine::index::RecordHandler;
 use crate::types::{BlockHeight, CircuitKey, NodePubkey, SessionId};
 use std::collections::BTreeSet;
 
-impl RecordHandler<'_> {
+impl ReceivingHandler<'_> {
     fn forget_tombstones(&mut self) {
-        while let Some((end_ms, hash)) = self.index.tombstones.first().copied() {
-            if end_ms > self.core.time_ms {
+        while let Some((end_ms, hash)) = self.receiving.index.tombstones.first().copied() {
+            if end_ms > self.now.time_ms {
                 break;
             }
-            self.remove_tombstone(&hash);
+            self.edit().remove_tombstone(&hash);
         }
     }
 
     /// Prunes the failed, final HTLCs of closed sessions.
     fn forget_ended(&mut self, node: NodePubkey) {
-        let session = self.core.front_nodes.get(&node).and_then(|front| front.session.as_ref());
+        let session = self.cluster.front_nodes.get(&node).and_then(|front| front.session.as_ref());
         let end: SessionId = session.map_or(SessionId::MAX, |session| session.id);
         let range = (node, 0, lowest_key(node))..(node, end, lowest_key(node));
-        let ended: Vec<_> = self.index.ended.range(range).map(|(_, _, key)| *key).collect();
+        let ended: Vec<_> = self.receiving.index.ended.range(range).map(|(_, _, key)| *key).collect();
         for key in ended {
-            self.remove_htlc(&key);
+            self.edit().remove_htlc(&key);
         }
     }
-}
 
-impl ReceivingHandler<'_> {
     /// Prunes records that are no longer needed, and marks HTLCs whose outcome can no longer be determined as
     /// UNCONFIRMED.
-    pub(in crate::machine) fn forget(&mut self) {
-        self.records().forget_tombstones();
-        let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();
+    pub(crate) fn forget(&mut self) {
+        self.forget_tombstones();
+        let nodes: Vec<_> = self.cluster.front_nodes.keys().copied().collect();
         for node in nodes {
-            self.records().forget_ended(node);
-            if let Some(height) = self.heights().certain_height(&node) {
-                for key in below(&self.index.failed_until, node, height) {
-                    if self
-                        .extended
-                        .restored
-                        .as_ref()
-                        .is_some_and(|restored| restored.in_doubt.contains(&key))
-                    {
+            self.forget_ended(node);
+            if let Some(height) = self.nodes().certain_height(&node) {
+                for key in below(&self.receiving.index.failed_until, node, height) {
+                    if self.restore.status.as_ref().is_some_and(|restored| restored.in_doubt.contains(&key)) {
                         continue;
                     }
-                    self.records().remove_htlc(&key);
+                    self.edit().remove_htlc(&key);
                 }
-                let unconfirmed = below(&self.index.unconfirmed_after, node, height);
+                let unconfirmed = below(&self.receiving.index.unconfirmed_after, node, height);
                 self.mark_unconfirmed(unconfirmed);
             }
         }

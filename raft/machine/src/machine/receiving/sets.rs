@@ -5,7 +5,6 @@
 
 use super::ReceivingHandler;
 use crate::invariants::precondition;
-use crate::machine::level;
 use crate::machine::model::{
     DetailsCause, EventKind, FailReason, FrontNodeMode, Htlc, HtlcSet, Invoice, InvoiceState, TemporaryCause,
     Verdict,
@@ -17,7 +16,7 @@ use std::collections::BTreeSet;
 
 /// The reason why a whole set fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::machine) enum SetFailure {
+pub(crate) enum SetFailure {
     MppTimeout,
     Details(DetailsCause),
     Temporary(TemporaryCause),
@@ -38,7 +37,7 @@ impl SetFailure {
     }
 
     /// Returns the failure reason for one HTLC of the set.
-    pub(in crate::machine) fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
+    pub(crate) fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
         let details = |cause| FailReason::IncorrectDetails { height, cause };
         match self {
             Self::MppTimeout => FailReason::MppTimeout,
@@ -66,12 +65,12 @@ impl ReceivingHandler<'_> {
     /// Adds a validated HTLC to the invoice's set, creating the set if needed. Accepts the set if it is now complete.
     pub(super) fn join_set(&mut self, htlc: Htlc, total_msat: Msat) {
         let (key, hash, amount_msat) = (htlc.key, htlc.hash, htlc.outgoing_amount_msat);
-        precondition!(!self.core.htlcs.contains_key(&key), "{key} must count only once");
-        let time_ms = self.core.time_ms;
+        precondition!(!self.receiving.htlcs.contains_key(&key), "{key} must count only once");
+        let time_ms = self.now.time_ms;
         self.prepare_join(&hash, key, total_msat);
         self.record_part(&htlc, total_msat);
-        self.records().insert_htlc(htlc);
-        self.records().change_invoice(&hash, |invoice| {
+        self.edit().insert_htlc(htlc);
+        self.edit().change_invoice(&hash, |invoice| {
             let set = invoice.set.get_or_insert_with(|| {
                 invoice.attempt = invoice.attempt.saturating_add(1);
                 HtlcSet {
@@ -96,12 +95,12 @@ impl ReceivingHandler<'_> {
 
     /// Marks an OPEN invoice as ACCEPTED if its set has reached the total amount, and fails the competing sets.
     pub(super) fn accept_if_complete(&mut self, hash: PaymentHash) {
-        if self.extended.feature_level() >= level::JAMMING && self.must_wait(&hash) {
+        if self.rules.competing_sets && self.must_wait(&hash) {
             return;
         }
-        if self.sets().sets_of(&hash).nth(1).is_some() {
+        if self.receiving.sets_of(&hash).nth(1).is_some() {
             let is_complete =
-                self.sets().sets_of(&hash).next().is_some_and(|set| set.sum_msat >= set.total_msat);
+                self.receiving.sets_of(&hash).next().is_some_and(|set| set.sum_msat >= set.total_msat);
             // After a restore, the original cluster may have settled one of the other sets.
             if !is_complete || self.is_protected(&hash) {
                 return;
@@ -109,8 +108,8 @@ impl ReceivingHandler<'_> {
             // Not a final failure: the accepted set may still fail, and the other payer can then try again.
             self.fail_competing_sets(hash, SetFailure::MppTimeout);
         }
-        let time_ms = self.core.time_ms;
-        let accepted = self.records().change_invoice(&hash, |invoice| {
+        let time_ms = self.now.time_ms;
+        let accepted = self.edit().change_invoice(&hash, |invoice| {
             let set = invoice.set.as_mut().filter(|_| invoice.state == InvoiceState::Open)?;
             let half = planted(Mutant::UnderpaidSettles) && set.sum_msat.0 >= set.total_msat.0 / 2;
             if set.sum_msat < set.total_msat && !half {
@@ -134,23 +133,23 @@ impl ReceivingHandler<'_> {
         if self.sets().is_committed(&hash) && !failure.ends_commitment() {
             return;
         }
-        let time_ms = self.core.time_ms;
+        let time_ms = self.now.time_ms;
         let cancels = failure == SetFailure::Canceled || self.ends_hold(&hash, failure);
         let is_expired =
-            self.core.invoice(&hash).is_some_and(|invoice| time_ms >= invoice.terms.expires_at_ms);
+            self.receiving.invoice(&hash).is_some_and(|invoice| time_ms >= invoice.terms.expires_at_ms);
         if cancels || failure == SetFailure::Details(DetailsCause::Canceled) {
             self.fail_competing_sets(hash, failure);
         } else if is_expired {
             self.fail_competing_sets(hash, SetFailure::Details(DetailsCause::Expired));
         }
-        let taken = self.records().change_invoice(&hash, take_undecided_set);
+        let taken = self.edit().change_invoice(&hash, take_undecided_set);
         let Some(set) = taken.flatten() else { return };
-        self.core.intents.remove(&hash);
+        self.receiving.intents.remove(&hash);
         let reason = self.fail_parts(&set, failure);
         if self.select_next_set(&hash) {
             return self.emit_departures(hash, &set.parts);
         }
-        let next = self.records().change_invoice(&hash, |invoice| {
+        let next = self.edit().change_invoice(&hash, |invoice| {
             if cancels {
                 invoice.state = InvoiceState::Canceled;
                 invoice.finalized_at_ms = time_ms;
@@ -169,34 +168,33 @@ impl ReceivingHandler<'_> {
     }
 
     /// Fails each HTLC of a set. Returns the reason for the set's `SetFailed` event.
-    pub(in crate::machine) fn fail_parts(&mut self, set: &HtlcSet, failure: SetFailure) -> FailReason {
+    pub(crate) fn fail_parts(&mut self, set: &HtlcSet, failure: SetFailure) -> FailReason {
         for key in &set.parts {
-            let height = self.heights().height_for(&key.node).unwrap_or(0);
+            let height = self.nodes().height_for(&key.node).unwrap_or(0);
             self.record_fail(key, failure.reason(key, height));
         }
-        failure
-            .set_reason(set.parts.first().and_then(|key| self.heights().height_for(&key.node)).unwrap_or(0))
+        failure.set_reason(set.parts.first().and_then(|key| self.nodes().height_for(&key.node)).unwrap_or(0))
     }
 
     /// Returns whether the failure cancels a hold invoice that reached its block deadline undecided. As in LND, the
     /// invoice is canceled so that the application sees a terminal state. Applies from feature level 6 on.
     fn ends_hold(&self, hash: &PaymentHash, failure: SetFailure) -> bool {
         failure == SetFailure::Details(DetailsCause::Deadline)
-            && self.extended.feature_level() >= level::CLIENTS
+            && self.rules.deadline_cancels_hold
             && self
-                .core
+                .receiving
                 .invoice(hash)
                 .is_some_and(|invoice| invoice.state == InvoiceState::Accepted && invoice.needs_preimage())
     }
 
     /// Removes an HTLC that LND no longer holds from its undecided set. The set then waits for a replacement.
     pub(super) fn drop_part(&mut self, key: CircuitKey) {
-        let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
+        let Some(htlc) = self.receiving.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
         let hash = htlc.hash;
         let reason = FailReason::Temporary { cause: TemporaryCause::FailedByLnd };
         self.select_set_of(&key);
         let was_last = self.remove_part(key, reason);
-        if let Some(htlc) = self.core.htlcs.get(&key) {
+        if let Some(htlc) = self.receiving.htlcs.get(&key) {
             let kind = EventKind::HtlcFinal { key, state: htlc.final_state };
             self.emit(hash, kind);
         }
@@ -209,11 +207,11 @@ impl ReceivingHandler<'_> {
 
     /// Fails an HTLC of the selected set, and removes it from that set. Returns whether it was the set's last HTLC.
     pub(super) fn remove_part(&mut self, key: CircuitKey, reason: FailReason) -> bool {
-        let Some(htlc) = self.core.htlcs.get(&key) else { return false };
+        let Some(htlc) = self.receiving.htlcs.get(&key) else { return false };
         let (hash, amount_msat) = (htlc.hash, htlc.outgoing_amount_msat);
         self.record_fail(&key, reason);
-        self.core.intents.remove(&hash);
-        let empty = self.records().change_invoice(&hash, |invoice| {
+        self.receiving.intents.remove(&hash);
+        let empty = self.edit().change_invoice(&hash, |invoice| {
             if invoice.state == InvoiceState::Accepted {
                 invoice.state = InvoiceState::Open;
             }
@@ -234,11 +232,11 @@ impl ReceivingHandler<'_> {
 
     /// Records a fail decision for an HTLC that is still undecided.
     fn record_fail(&mut self, key: &CircuitKey, reason: FailReason) {
-        let index = self.core.applied.index;
-        if self.core.htlcs.get(key).is_some_and(|htlc| htlc.verdict.is_none()) {
+        let index = self.now.applied.index;
+        if self.receiving.htlcs.get(key).is_some_and(|htlc| htlc.verdict.is_none()) {
             self.record_failed_part(key, reason);
         }
-        self.records().change_htlc(key, |htlc| {
+        self.edit().change_htlc(key, |htlc| {
             if htlc.verdict.is_none() || planted(Mutant::CancelAfterDecision) {
                 htlc.verdict = Some(Verdict::Fail(reason));
                 htlc.decided_at_index = index;
@@ -251,8 +249,8 @@ impl ReceivingHandler<'_> {
     /// can never meet the settlement preconditions. Runs in the entry that removes the node, so that no other HTLC can
     /// join first. A set that is undetermined after a restore is kept until LND has reported the outcome of its other
     /// HTLCs. An accepted hold invoice keeps its set, and the unreachable HTLCs become UNCONFIRMED.
-    pub(in crate::machine) fn fail_sets_at_removed(&mut self) {
-        for hash in self.index.sets.clone() {
+    pub(crate) fn fail_sets_at_removed(&mut self) {
+        for hash in self.receiving.index.sets.clone() {
             for total_msat in self.totals_of(&hash) {
                 if !self.select_set(&hash, total_msat) {
                     continue;
@@ -268,9 +266,9 @@ impl ReceivingHandler<'_> {
     }
 
     fn parts_at_removed(&self, hash: &PaymentHash) -> Vec<CircuitKey> {
-        let set = self.core.invoice(hash).and_then(|invoice| invoice.set.as_ref());
+        let set = self.receiving.invoice(hash).and_then(|invoice| invoice.set.as_ref());
         let parts = set.into_iter().flat_map(|set| &set.parts).copied();
-        parts.filter(|key| self.nodes().front_node_mode(&key.node) == FrontNodeMode::Removed).collect()
+        parts.filter(|key| self.cluster.front_node_mode(&key.node) == FrontNodeMode::Removed).collect()
     }
 }
 
@@ -295,7 +293,7 @@ fn take_undecided_set(invoice: &mut Invoice) -> Option<HtlcSet> {
 }
 
 /// Computes the set id as lnmux does: `SHA-256` over the sorted `(node ‖ chan_id ‖ htlc_id)`, with big-endian integers.
-pub(in crate::machine) fn set_id(parts: &BTreeSet<CircuitKey>) -> SetId {
+pub(crate) fn set_id(parts: &BTreeSet<CircuitKey>) -> SetId {
     let mut hasher = Sha256::new();
     for key in parts {
         hasher.update(key.node.0);

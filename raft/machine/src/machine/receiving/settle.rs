@@ -1,10 +1,9 @@
 //! The settle decision, made automatically when the settlement preconditions are met or at an application's request.
 
 use super::ReceivingHandler;
-use super::settle_index::settled_at_decision;
 use crate::invariants::precondition;
+use crate::machine::model::reply::{Rejection, Reply, SettleReply};
 use crate::machine::model::{EventKind, Invoice, InvoiceKind, InvoiceState, Verdict};
-use crate::machine::reply::{Rejection, Reply, SettleReply};
 use crate::mutant::{Mutant, planted};
 use crate::types::{NodePubkey, PaymentHash, Preimage, SetId};
 use std::collections::BTreeSet;
@@ -13,17 +12,17 @@ impl ReceivingHandler<'_> {
     /// Records the settle decision for all HTLCs of the set at once.
     pub(super) fn decide(&mut self, hash: PaymentHash) -> u64 {
         precondition!(
-            self.core.invoice(&hash).is_some_and(|invoice| {
-                let is_proved = self.extended.restored.as_ref().is_some_and(|one| one.proved.contains(&hash));
+            self.receiving.invoice(&hash).is_some_and(|invoice| {
+                let is_proved = self.restore.status.as_ref().is_some_and(|one| one.proved.contains(&hash));
                 !invoice.state.is_decided() && (is_proved || self.sets().is_gate_open(invoice))
             }),
             "a set is decided once, if it meets the settlement preconditions or LND has its preimage: {hash}"
         );
-        let decision_index = self.core.last_decision_index.saturating_add(1);
-        self.core.last_decision_index = decision_index;
-        let (time_ms, log_index) = (self.core.time_ms, self.core.applied.index);
-        let preimage = self.core.intents.remove(&hash);
-        let set = self.records().change_invoice(&hash, |invoice| {
+        let decision_index = self.receiving.last_decision_index.saturating_add(1);
+        self.receiving.last_decision_index = decision_index;
+        let (time_ms, log_index) = (self.now.time_ms, self.now.applied.index);
+        let preimage = self.receiving.intents.remove(&hash);
+        let set = self.edit().change_invoice(&hash, |invoice| {
             let early = planted(Mutant::SettledUnconfirmed);
             invoice.state = if early { InvoiceState::Settled } else { InvoiceState::Settling };
             invoice.decision_index = decision_index;
@@ -33,13 +32,13 @@ impl ReceivingHandler<'_> {
             }
             invoice.set.clone()
         });
-        if settled_at_decision(self.settle_modes) {
+        if self.receiving.settled_at_decision() {
             self.assign_settle_index(&hash);
         }
         let Some(set) = set.flatten() else { return decision_index };
         let left_out = usize::from(planted(Mutant::PartOfSetSettles) && set.parts.len() > 1);
         for key in set.parts.iter().skip(left_out) {
-            self.records().change_htlc(key, |htlc| {
+            self.edit().change_htlc(key, |htlc| {
                 htlc.verdict = Some(Verdict::Settle);
                 htlc.decided_at_index = log_index;
             });
@@ -55,8 +54,8 @@ impl ReceivingHandler<'_> {
 
     /// Stores a hold invoice's preimage if it is missing because the settle decision was inferred from LND (see
     /// `restoring`).
-    pub(in crate::machine) fn learn_preimage(&mut self, hash: PaymentHash, preimage: Option<&Preimage>) {
-        let parts = self.records().change_invoice(&hash, |invoice| {
+    pub(crate) fn learn_preimage(&mut self, hash: PaymentHash, preimage: Option<&Preimage>) {
+        let parts = self.edit().change_invoice(&hash, |invoice| {
             let missing = invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none();
             if !missing {
                 return None;
@@ -69,11 +68,12 @@ impl ReceivingHandler<'_> {
 
     /// Handles an application's settle request. If the settlement preconditions are not met and `keep_intent` is set,
     /// the set settles as soon as they are.
-    pub(in crate::machine) fn settle_invoice(
+    pub(crate) fn settle_invoice(
         &mut self,
         hash: PaymentHash,
         set_id: Option<SetId>,
-        (preimage, keep_intent): (Option<&Preimage>, bool),
+        preimage: Option<&Preimage>,
+        keep_intent: bool,
     ) -> Reply {
         let Some(invoice) = self.known_invoice(&hash) else {
             return Reply::Rejected(Rejection::UnknownInvoice(hash));
@@ -90,13 +90,13 @@ impl ReceivingHandler<'_> {
         if (open || keep_intent)
             && let Some(preimage) = preimage
         {
-            self.core.intents.insert(hash, preimage.clone());
+            self.receiving.intents.insert(hash, preimage.clone());
         }
         if open {
             return Reply::Settle(SettleReply::Decided { decision_index: self.decide(hash) });
         }
         if keep_intent {
-            self.records().change_invoice(&hash, |invoice| {
+            self.edit().change_invoice(&hash, |invoice| {
                 if let Some(set) = invoice.set.as_mut() {
                     set.settle_intent = true;
                 }
@@ -107,16 +107,16 @@ impl ReceivingHandler<'_> {
 
     /// Settles every pending set that now meets the settlement preconditions. If `node` is given, checks only the sets
     /// with an HTLC at that node.
-    pub(in crate::machine) fn decide_pending(&mut self, node: Option<NodePubkey>) {
+    pub(crate) fn decide_pending(&mut self, node: Option<NodePubkey>) {
         let hashes: BTreeSet<PaymentHash> = match node {
             Some(node) => {
                 let range = (node, PaymentHash([0; 32]))..=(node, PaymentHash([0xff; 32]));
-                self.index.pending.range(range).map(|(_, hash)| *hash).collect()
+                self.receiving.index.pending.range(range).map(|(_, hash)| *hash).collect()
             }
-            None => self.index.pending.iter().map(|(_, hash)| *hash).collect(),
+            None => self.receiving.index.pending.iter().map(|(_, hash)| *hash).collect(),
         };
         for hash in hashes {
-            if self.core.invoice(&hash).is_some_and(|invoice| self.sets().is_gate_open(invoice)) {
+            if self.receiving.invoice(&hash).is_some_and(|invoice| self.sets().is_gate_open(invoice)) {
                 self.decide(hash);
             }
         }
@@ -124,7 +124,7 @@ impl ReceivingHandler<'_> {
 }
 
 /// Returns the reply to a settle request that is invalid, or that repeats the decision and brings no missing preimage.
-pub(in crate::machine) fn settle_without_effect(
+pub(crate) fn settle_without_effect(
     invoice: &Invoice,
     set_id: Option<SetId>,
     preimage: Option<&Preimage>,

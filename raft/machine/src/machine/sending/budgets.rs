@@ -3,10 +3,10 @@
 //! A payment in flight reserves its amount and its fee limit. A payment that succeeded is charged to the hour in which
 //! it ended.
 
-use super::model::{Failure, FailureReason};
 use super::{Sending, SendingHandler};
-use crate::machine::application_data::ApplicationData;
-use crate::machine::reply::{Rejection, Reply};
+use crate::machine::applications::Applications;
+use crate::machine::model::payment::{BudgetLimits, Failure, FailureReason};
+use crate::machine::model::reply::{Rejection, Reply};
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, Msat};
 use serde::{Deserialize, Serialize};
@@ -19,27 +19,6 @@ pub const BUDGETS_MAX: usize = 1_000;
 pub const BUDGET_NAME_BYTES_MAX: usize = 64;
 
 const HOUR_MS: LogTimeMs = 3_600_000;
-
-/// The limits of a budget.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BudgetLimits {
-    /// The largest amount of one payment, without its fee.
-    pub payment_max_msat: Msat,
-    /// The limit for amounts and fees together in any 24 hours.
-    pub day_max_msat: Msat,
-    /// The fixed part of a payment's fee limit.
-    pub fee_base_msat: Msat,
-    /// The proportional part of a payment's fee limit, in parts per million.
-    pub fee_ppm: u32,
-}
-
-impl BudgetLimits {
-    /// Returns the largest fee for a payment of this amount.
-    #[must_use]
-    pub fn fee_max(&self, amount: Msat) -> Msat {
-        amount.hop_fee(self.fee_base_msat, self.fee_ppm).unwrap_or(Msat(u64::MAX))
-    }
-}
 
 /// A root key's right to pay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,26 +50,29 @@ fn first_hour(now_ms: LogTimeMs) -> u64 {
 }
 
 impl Sending {
-    pub(super) fn reserved_msat(&self, root_key: u64) -> u64 {
-        let own = self.payments_in_flight().filter(|payment| payment.root_key == root_key);
+    /// Returns the amounts and fee limits of a root key's payments in flight.
+    #[must_use]
+    pub fn reserved_msat(&self, root_key: u64) -> u64 {
+        let own = self.all_in_flight().filter(|payment| payment.root_key == root_key);
         own.flat_map(|payment| [payment.amount_msat.0, payment.fee_limit_msat.0]).fold(0, u64::saturating_add)
     }
 
-    pub(super) fn active_budget(&self, application_data: &ApplicationData, root_key: u64) -> Option<&Budget> {
-        let is_revoked = application_data.root_keys.get(&root_key).is_some_and(|key| key.revoked);
+    pub(crate) fn active_budget(&self, applications: &Applications, root_key: u64) -> Option<&Budget> {
+        let is_revoked = applications.root_keys.get(&root_key).is_some_and(|key| key.revoked);
         self.budgets.get(&root_key).filter(|_| !is_revoked)
     }
 
     /// Checks a new payment against its budget, and returns its fee limit.
-    pub(super) fn check_budget(
+    pub(crate) fn check_budget(
         &self,
-        (application_data, time_ms): (&ApplicationData, LogTimeMs),
+        applications: &Applications,
+        time_ms: LogTimeMs,
         root_key: u64,
         amount: Msat,
         fee_limit: Msat,
     ) -> Result<Msat, Failure> {
         let refuse = |detail| Err(Failure { reason: FailureReason::OverBudget, detail });
-        let Some(budget) = self.active_budget(application_data, root_key) else {
+        let Some(budget) = self.active_budget(applications, root_key) else {
             return refuse(format!("root key {root_key} has no budget"));
         };
         let limits = budget.limits;
@@ -108,9 +90,9 @@ impl Sending {
     }
 
     /// Checks that a root key may have a budget with this name.
-    pub(in crate::machine) fn check_new_budget(
+    pub(crate) fn check_new_budget(
         &self,
-        application_data: &ApplicationData,
+        applications: &Applications,
         root_key: u64,
         name: &str,
     ) -> Result<(), Rejection> {
@@ -119,15 +101,13 @@ impl Sending {
             return invalid(format!("a budget needs a name of 1 to {BUDGET_NAME_BYTES_MAX} bytes"));
         }
         let mut others = self.budgets.keys().filter(|id| **id != root_key);
-        if others
-            .any(|id| self.active_budget(application_data, *id).is_some_and(|budget| budget.name == name))
-        {
+        if others.any(|id| self.active_budget(applications, *id).is_some_and(|budget| budget.name == name)) {
             return invalid(format!("another budget is called {name:?}: choose another name"));
         }
         if self.budgets.contains_key(&root_key) {
             return Ok(());
         }
-        if root_key == 0 || application_data.root_keys.contains_key(&root_key) {
+        if root_key == 0 || applications.root_keys.contains_key(&root_key) {
             return invalid(format!("root key {root_key} is in use: only a new root key can get a budget"));
         }
         if self.budgets.len() >= BUDGETS_MAX {
@@ -136,25 +116,25 @@ impl Sending {
         Ok(())
     }
 
-    pub(in crate::machine) fn put_budget(&mut self, root_key: u64, name: &str, limits: BudgetLimits) {
+    pub(crate) fn put_budget(&mut self, root_key: u64, name: &str, limits: BudgetLimits) {
         let budget = self.budgets.entry(root_key).or_default();
         (budget.name, budget.limits) = (name.to_owned(), limits);
     }
 
-    pub(in crate::machine) fn remove_budget(&mut self, root_key: u64) {
+    pub(crate) fn remove_budget(&mut self, root_key: u64) {
         self.budgets.remove(&root_key);
     }
 }
 
 impl SendingHandler<'_> {
     pub(super) fn set_budget(&mut self, root_key: u64, name: &str, limits: BudgetLimits) -> Reply {
-        let unreserved = self.application_data.check_unreserved(self.level, root_key);
+        let unreserved = self.applications.check_unreserved(self.rules, root_key);
         if let Err(rejection) =
-            unreserved.and_then(|()| self.sending.check_new_budget(self.application_data, root_key, name))
+            unreserved.and_then(|()| self.sending.check_new_budget(self.applications, root_key, name))
         {
             return Reply::Rejected(rejection);
         }
-        let registered = self.application_data.set_root_key(root_key, false);
+        let registered = self.applications.set_root_key(root_key, false);
         if registered == Reply::Done {
             self.sending.put_budget(root_key, name, limits);
         }

@@ -1,9 +1,10 @@
 //! The commands for outgoing payments. Each one is idempotent, so none needs a request id.
 
-use super::budgets::BudgetLimits;
 use super::declined::HashPrefix;
-use super::model::{AttemptRequest, AttemptTag, Failure, Outcome, PaymentOrder};
-use crate::machine::level;
+use crate::machine::level::SINCE;
+use crate::machine::model::payment::{
+    AttemptRequest, AttemptTag, BudgetLimits, Failure, Outcome, PaymentOrder,
+};
 use crate::types::{ApplicationId, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -140,7 +141,7 @@ pub enum SendingCommand {
 
 impl SendingCommand {
     /// Returns the payment whose archived predecessors the command must know.
-    pub(in crate::machine) fn new_payment(&self) -> Option<&NewPayment> {
+    pub(crate) fn new_payment(&self) -> Option<&NewPayment> {
         match self {
             Self::Start { payment, .. }
             | Self::Adopt { payment, .. }
@@ -157,14 +158,14 @@ impl SendingCommand {
     }
 
     /// Returns the feature level that introduced the command.
-    pub(in crate::machine) fn level(&self) -> u16 {
+    pub(crate) fn level(&self) -> u16 {
         match self {
-            Self::Start { attempt: Ok(request), .. } if request.node.is_internal() => level::INTERNAL,
-            Self::Start { attempt: Ok(request), .. } if request.waits() => level::WAITING_PAYMENTS,
-            Self::AdoptForeign { .. } | Self::SetExclusive { .. } => level::EXCLUSIVE_NODES,
-            Self::NoteDeclined { .. } => level::SHARES,
-            Self::Cancel { .. } => level::CANCELED_PAYMENTS,
-            _ => level::SENDING,
+            Self::Start { attempt: Ok(request), .. } if request.node.is_internal() => SINCE.internal,
+            Self::Start { attempt: Ok(request), .. } if request.waits() => SINCE.waiting_payments,
+            Self::AdoptForeign { .. } | Self::SetExclusive { .. } => SINCE.exclusive_nodes,
+            Self::NoteDeclined { .. } => SINCE.shares,
+            Self::Cancel { .. } => SINCE.canceled_payments,
+            _ => SINCE.sending,
         }
     }
 }

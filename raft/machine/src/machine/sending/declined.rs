@@ -3,12 +3,11 @@
 //! Tracking reports such a hash as FAILED, because LNbits and Nutshell keep their user's funds locked after NOT_FOUND.
 //! Other hashes must stay NOT_FOUND: those clients refund after FAILED, and their send may still be in transit.
 
-use super::SendingHandler;
-use crate::machine::reply::Reply;
-use crate::machine::state::State;
+use super::{Sending, SendingHandler};
+use crate::machine::model::reply::Reply;
 use crate::types::PaymentHash;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 /// The most hashes that are kept for one budget.
 pub const DECLINED_MAX: usize = 10_000;
@@ -23,23 +22,20 @@ impl From<&PaymentHash> for HashPrefix {
     }
 }
 
-/// The latest declined sends of one budget, oldest first.
-pub(in crate::machine) type DeclinedSends = VecDeque<HashPrefix>;
-
 impl SendingHandler<'_> {
     pub(super) fn note_declined(&mut self, root_key: u64, hashes: &BTreeSet<HashPrefix>) -> Reply {
         // The budget may have been withdrawn, while its macaroon is still valid.
-        let declined = self.declined.entry(root_key).or_default();
+        let declined = self.sending.declined.entry(root_key).or_default();
         declined.extend(hashes);
         declined.drain(..declined.len().saturating_sub(DECLINED_MAX));
         Reply::Done
     }
 }
 
-impl State {
+impl Sending {
     /// Returns whether this budget has sent the hash, and was declined without a record.
     #[must_use]
     pub fn was_declined(&self, root_key: u64, hash: &PaymentHash) -> bool {
-        self.shares.declined.get(&root_key).is_some_and(|declined| declined.contains(&hash.into()))
+        self.declined.get(&root_key).is_some_and(|declined| declined.contains(&hash.into()))
     }
 }

@@ -4,19 +4,19 @@
 
 use super::SendingHandler;
 use super::command::NewPayment;
-use super::model::{AttemptRequest, OutgoingPayment};
 use super::payments::NOT_RECONCILED;
-use crate::machine::reply::{Reply, invalid};
+use crate::machine::model::payment::{AttemptRequest, OutgoingPayment};
+use crate::machine::model::reply::{Reply, invalid};
 use crate::types::NodePubkey;
 
 impl SendingHandler<'_> {
     pub(super) fn set_exclusive(&mut self, node: NodePubkey, is_exclusive: bool) -> Reply {
         if !is_exclusive {
-            self.exclusive_nodes.remove(&node);
+            self.sending.exclusive_nodes.remove(&node);
         } else if let Some(refusal) = self.refuse_adoption(&node) {
             return refusal;
         } else {
-            self.exclusive_nodes.insert(node);
+            self.sending.exclusive_nodes.insert(node);
         }
         Reply::Done
     }
@@ -25,7 +25,7 @@ impl SendingHandler<'_> {
         if let Some(refusal) = self.refuse_adoption(&node) {
             return refusal;
         }
-        let latest = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
+        let latest = self.sending.payment_in_flight(&new.hash).or(self.loaded.payment.as_ref());
         if latest.is_none_or(OutgoingPayment::has_failed) {
             let payment = self.new_payment(new);
             self.open_attempt(payment, AttemptRequest::tracking(node, new.id));
@@ -37,7 +37,7 @@ impl SendingHandler<'_> {
         if self.sending.needs_payment_reconciliation(self.restored) {
             return Some(invalid(NOT_RECONCILED));
         }
-        self.nodes
+        self.cluster
             .front_node(node)
             .is_none()
             .then(|| invalid(format!("front node {node} is not in the cluster")))

@@ -5,9 +5,8 @@
 
 use super::SendingHandler;
 use super::command::NewPayment;
-use super::model::{Failure, FailureReason, Outcome, OutgoingPayment};
-use crate::machine::archive::ArchiveRecord;
-use crate::machine::extension::RecordExtension;
+use crate::machine::model::archive::ArchiveRecord;
+use crate::machine::model::payment::{Failure, FailureReason, Outcome, OutgoingPayment};
 use crate::types::{ApplicationId, Scope};
 
 /// The effect of a `Start` command.
@@ -22,10 +21,11 @@ impl SendingHandler<'_> {
     pub(super) fn judge_owned_start(
         &self,
         owner: ApplicationId,
-        (live, last_index): (Option<&OutgoingPayment>, u64),
+        live: Option<&OutgoingPayment>,
+        last_index: u64,
         follows: u64,
     ) -> StartVerdict {
-        let own_index = self.owned_payment.map_or(0, |own| own.index);
+        let own_index = self.loaded.owned_payment.as_ref().map_or(0, |own| own.index);
         if own_index > follows {
             return StartVerdict::Ignore;
         }
@@ -42,7 +42,6 @@ impl SendingHandler<'_> {
         let payment = self.numbered_payment(new);
         let failure = Failure { reason: FailureReason::Refused, detail: why.to_owned() };
         let payment = self.ended_payment(payment, Outcome::Failed(failure));
-        let extension = RecordExtension::of_payment(self.level, &payment);
-        self.archive.push_extended(self.step, ArchiveRecord::RefusedPayment(Box::new(payment)), &extension);
+        self.archived.push(ArchiveRecord::RefusedPayment(Box::new(payment)).into());
     }
 }

@@ -2,16 +2,15 @@
 
 use super::command::{NewPayment, ORDER_BYTES_MAX};
 use super::isolation::StartVerdict;
-use super::model::{
+use super::{Sending, SendingHandler};
+use crate::machine::level::Rules;
+use crate::machine::model::CopyOnWrite;
+use crate::machine::model::archive::ArchiveRecord;
+use crate::machine::model::payment::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, PaymentEnd,
     SendingTotals,
 };
-use super::{Sending, SendingHandler};
-use crate::machine::archive::ArchiveRecord;
-use crate::machine::extension::RecordExtension;
-use crate::machine::level;
-use crate::machine::reply::{Reply, invalid};
-use crate::machine::shared::CopyOnWrite;
+use crate::machine::model::reply::{Reply, invalid};
 use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, NodePubkey, PaymentHash, Scope};
 
@@ -24,16 +23,16 @@ pub const IN_FLIGHT_MAX: usize = 2_000;
 pub(super) const NOT_RECONCILED: &str = "sending is off until the restored cluster is reconciled";
 
 impl Sending {
-    /// Checks that a budget may have another payment in flight. From [`level::SHARES`] on, it gets three quarters of
+    /// Checks that a budget may have another payment in flight. With the rule `shares`, it gets three quarters of
     /// what the other budgets leave.
-    pub(super) fn check_capacity(&self, level: u16, root_key: u64) -> Result<(), Failure> {
+    pub(crate) fn check_capacity(&self, rules: &Rules, root_key: u64) -> Result<(), Failure> {
         let refuse = |detail| Err(Failure { reason: FailureReason::NoRoute, detail });
         let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight.len()).saturating_sub(self.internal.len());
         if free == 0 {
             return refuse(format!("{IN_FLIGHT_MAX} payments are in flight already"));
         }
-        let own = self.payments_in_flight().filter(|payment| payment.root_key == root_key).count();
-        if level >= level::SHARES && own >= free.saturating_mul(3) {
+        let own = self.all_in_flight().filter(|payment| payment.root_key == root_key).count();
+        if rules.shares && own >= free.saturating_mul(3) {
             return refuse(format!("the budget has used up its share of payments in flight, with {own}"));
         }
         Ok(())
@@ -59,8 +58,8 @@ impl SendingHandler<'_> {
         }
         let (live, last_index) = self.predecessors(new, internal.is_some());
         let is_next = last_index == follows || planted(Mutant::SendStartsAgain);
-        let verdict = match new.owner().filter(|_| self.level >= level::APPLICATIONS) {
-            Some(owner) => self.judge_owned_start(owner, (live, last_index), follows),
+        let verdict = match new.owner().filter(|_| self.rules.applications) {
+            Some(owner) => self.judge_owned_start(owner, live, last_index, follows),
             None if is_next && live.is_none() => StartVerdict::Proceed,
             None => StartVerdict::Ignore,
         };
@@ -79,8 +78,9 @@ impl SendingHandler<'_> {
     ///
     /// A hash is paid once over a route, and once internally. Nobody can track both, so those must have different owners.
     fn predecessors(&self, new: &NewPayment, is_internal: bool) -> (Option<&OutgoingPayment>, u64) {
-        let routed = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
-        let internal = self.sending.internal.get(&new.hash).map(|one| &**one).or(self.archived_internal);
+        let routed = self.sending.payment_in_flight(&new.hash).or(self.loaded.payment.as_ref());
+        let internal =
+            self.sending.internal.get(&new.hash).map(|one| &**one).or(self.loaded.internal_payment.as_ref());
         let (same, other) = if is_internal { (internal, routed) } else { (routed, internal) };
         let other = other.filter(|one| one.is_trackable_in(Scope::of(new.owner())));
         let last_index = routed.into_iter().chain(internal).map(|one| one.index).max();
@@ -89,9 +89,14 @@ impl SendingHandler<'_> {
 
     /// Even a payment that its budget refuses gets the attempt, which marks it as internal.
     fn begin_internal(&mut self, new: &NewPayment, request: AttemptRequest) {
-        let now = (&*self.application_data, self.time_ms);
-        let budgeted = self.sending.check_budget(now, new.root_key, new.amount_msat, Msat::ZERO);
-        let allowed = budgeted.and_then(|_| self.sending.check_capacity(self.level, new.root_key));
+        let budgeted = self.sending.check_budget(
+            self.applications,
+            self.now.time_ms,
+            new.root_key,
+            new.amount_msat,
+            Msat::ZERO,
+        );
+        let allowed = budgeted.and_then(|_| self.sending.check_capacity(self.rules, new.root_key));
         let attempts = vec![Attempt { request, is_seen: false, failure: None }];
         let payment = OutgoingPayment { attempts, fee_limit_msat: Msat::ZERO, ..self.new_payment(new) };
         self.sending.internal.insert(new.hash, CopyOnWrite::new(payment));
@@ -100,7 +105,7 @@ impl SendingHandler<'_> {
         }
     }
 
-    pub(in crate::machine) fn end_internal(&mut self, hash: &PaymentHash, outcome: Outcome) {
+    pub(crate) fn end_internal(&mut self, hash: &PaymentHash, outcome: Outcome) {
         let Some(mut payment) = self.sending.internal.remove(hash).map(CopyOnWrite::into_inner) else {
             return;
         };
@@ -111,12 +116,17 @@ impl SendingHandler<'_> {
     }
 
     fn begin_payment(&mut self, new: &NewPayment, attempt: &Result<AttemptRequest, Failure>) {
-        let now = (&*self.application_data, self.time_ms);
-        let budgeted = self.sending.check_budget(now, new.root_key, new.amount_msat, new.fee_limit_msat);
+        let budgeted = self.sending.check_budget(
+            self.applications,
+            self.now.time_ms,
+            new.root_key,
+            new.amount_msat,
+            new.fee_limit_msat,
+        );
         let allowed = budgeted.and_then(|limit| {
             let request = attempt.clone()?;
             self.check_node(&request.node)?;
-            self.sending.check_capacity(self.level, new.root_key).map(|()| (limit, request))
+            self.sending.check_capacity(self.rules, new.root_key).map(|()| (limit, request))
         });
         let mut payment = self.new_payment(new);
         match allowed {
@@ -131,13 +141,17 @@ impl SendingHandler<'_> {
     fn check_node(&self, node: &NodePubkey) -> Result<(), Failure> {
         let removed =
             || Failure { reason: FailureReason::NoRoute, detail: format!("front node {node} was removed") };
-        self.nodes.front_node(node).map(drop).ok_or_else(removed)
+        self.cluster.front_node(node).map(drop).ok_or_else(removed)
     }
 
     /// Creates the record of a payment without attempts, and assigns its index.
     pub(super) fn new_payment(&mut self, new: &NewPayment) -> OutgoingPayment {
-        let latest =
-            self.archived_payment.into_iter().chain(self.archived_internal).max_by_key(|one| one.index);
+        let latest = self
+            .loaded
+            .payment
+            .iter()
+            .chain(self.loaded.internal_payment.as_ref())
+            .max_by_key(|one| one.index);
         if latest.is_some_and(OutgoingPayment::has_failed) {
             self.sending.totals.replaced = self.sending.totals.replaced.saturating_add(1);
         }
@@ -146,8 +160,8 @@ impl SendingHandler<'_> {
 
     /// Creates a record like [`Self::new_payment`], but counts it only in its owner's totals.
     pub(super) fn numbered_payment(&mut self, new: &NewPayment) -> OutgoingPayment {
-        if let Some(owner) = self.owned_payment.and_then(OutgoingPayment::owner) {
-            let totals = &mut self.ownership.history_mut(owner).sending;
+        if let Some(owner) = self.loaded.owned_payment.as_ref().and_then(OutgoingPayment::owner) {
+            let totals = &mut self.applications.ownership.history_mut(owner).sending;
             totals.replaced = totals.replaced.saturating_add(1);
         }
         OutgoingPayment {
@@ -158,10 +172,11 @@ impl SendingHandler<'_> {
             order: new.order.clone(),
             amount_msat: new.amount_msat,
             fee_limit_msat: new.fee_limit_msat,
-            created_at_ms: self.time_ms,
-            retry_until_ms: self.time_ms.saturating_add(new.timeout_ms),
+            created_at_ms: self.now.time_ms,
+            retry_until_ms: self.now.time_ms.saturating_add(new.timeout_ms),
             attempts: Vec::new(),
             end: None,
+            partial_msat: None,
         }
     }
 
@@ -198,7 +213,8 @@ impl SendingHandler<'_> {
 
     pub(super) fn end_attempt(
         &mut self,
-        (hash, tag): (&PaymentHash, AttemptTag),
+        hash: &PaymentHash,
+        tag: AttemptTag,
         outcome: &Outcome,
         next: Option<AttemptRequest>,
     ) -> Reply {
@@ -221,8 +237,7 @@ impl SendingHandler<'_> {
         if let (Outcome::Failed(failure), Some(attempt)) = (outcome, payment.attempts.last_mut()) {
             attempt.failure = Some(failure.clone());
             // A node's report of another client's payment outlasts the limits of attempts, or the caller would refund a paid hash.
-            let keeps_reports =
-                self.level >= level::KEPT_REPORTS && payment.attempts.len() < 2 * ATTEMPTS_MAX;
+            let keeps_reports = self.rules.kept_reports && payment.attempts.len() < 2 * ATTEMPTS_MAX;
             let is_report = |next: &AttemptRequest| {
                 keeps_reports && next.only_tracks() && self.check_node(&next.node).is_ok()
             };
@@ -236,16 +251,17 @@ impl SendingHandler<'_> {
     }
 
     fn may_retry(&self, payment: &OutgoingPayment, node: &NodePubkey) -> bool {
-        self.time_ms < payment.retry_until_ms
+        self.now.time_ms < payment.retry_until_ms
             && !self.sending.canceled.contains(&payment.index)
             && payment.attempts.len() < ATTEMPTS_MAX
-            && self.sending.active_budget(self.application_data, payment.root_key).is_some()
-            && self.nodes.front_node(node).is_some()
+            && self.sending.active_budget(self.applications, payment.root_key).is_some()
+            && self.cluster.front_node(node).is_some()
     }
 
     pub(super) fn resolve_payment(
         &mut self,
-        (hash, tag): (&PaymentHash, AttemptTag),
+        hash: &PaymentHash,
+        tag: AttemptTag,
         outcome: &Outcome,
     ) -> Reply {
         let fence_ms = self.tagged_attempt(hash, tag).map_or(0, |attempt| attempt.request.fence_ms);
@@ -253,7 +269,7 @@ impl SendingHandler<'_> {
             let left_s = fence_ms.saturating_sub(self.date_ms).div_ceil(1_000);
             return invalid(format!("the payment's request may still reach LND: try again in {left_s} s"));
         }
-        self.end_attempt((hash, tag), outcome, None)
+        self.end_attempt(hash, tag, outcome, None)
     }
 
     /// Charges the budget, and moves the payment to the archive.
@@ -269,10 +285,9 @@ impl SendingHandler<'_> {
         if let Some(cost_msat) = count(&mut self.sending.totals, &payment)
             && let Some(budget) = self.sending.budgets.get_mut(&payment.root_key)
         {
-            budget.charge(self.time_ms, cost_msat);
+            budget.charge(self.now.time_ms, cost_msat);
         }
-        let extension = RecordExtension::of_payment(self.level, &payment);
-        self.archive.push_extended(self.step, ArchiveRecord::Payment(Box::new(payment)), &extension);
+        self.archived.push(ArchiveRecord::Payment(Box::new(payment)).into());
     }
 
     /// Gives a payment its end, and counts it in its owner's totals.
@@ -282,16 +297,15 @@ impl SendingHandler<'_> {
         outcome: Outcome,
     ) -> OutgoingPayment {
         let names_payee = payment.order.payment_request.is_empty() && matches!(outcome, Outcome::Failed(_));
-        if !names_payee || self.level < level::KEPT_REPORTS {
+        if !names_payee || !self.rules.kept_reports {
             payment.order.options = Vec::new();
         }
-        let (sequence, time_ms) = (self.next_payment_sequence(), self.time_ms);
+        let (sequence, time_ms) = (self.next_payment_sequence(), self.now.time_ms);
         payment.end = Some(PaymentEnd { sequence, time_ms, archived_at_ms: time_ms, outcome });
-        if let Some(sent_msat) = self.sent_msat.filter(|_| !planted(Mutant::SendCountsFailedParts)) {
-            payment.set_sent_msat(sent_msat);
-        }
+        payment.partial_msat =
+            self.sent_msat.filter(|_| payment.success().is_some() && !planted(Mutant::SendCountsFailedParts));
         if let Some(owner) = payment.owner() {
-            count(&mut self.ownership.history_mut(owner).sending, &payment);
+            count(&mut self.applications.ownership.history_mut(owner).sending, &payment);
         }
         payment
     }

@@ -1,7 +1,7 @@
 //! Estimates the space that deleted records have left in the file. redb can tell only by reading the whole file.
 
 use super::{ArchiveDatabase, META, StoreError};
-use crate::machine::disk_space::stored_bytes;
+use crate::machine::books::disk_space::stored_bytes;
 use redb::{ReadOnlyTable, ReadableTable as _, WriteTransaction};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};

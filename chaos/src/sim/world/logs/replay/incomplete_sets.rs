@@ -50,9 +50,10 @@ impl AppliedEntry<'_> {
     }
 
     fn share(&self, (node, chan_id): ChannelId) -> usize {
-        let slots = self.state.channel_slots(&node).find(|(id, _)| *id == chan_id);
+        let slots = self.state.cluster.channel_slots(&node).find(|(id, _)| *id == chan_id);
         let slots = usize::from(slots.map_or(CHANNEL_SLOTS_MAX, |(_, slots)| slots));
-        let held_max = usize::try_from(self.state.settings().held_per_channel_max).unwrap_or(usize::MAX);
+        let held_max =
+            usize::try_from(self.state.cluster.settings().held_per_channel_max).unwrap_or(usize::MAX);
         (slots.min(held_max) / 2).max(1)
     }
 }
@@ -81,13 +82,13 @@ impl IncompleteSetChecker {
         }
         let entry = AppliedEntry { state, proposals, events };
         for (key, part) in &self.parts {
-            if state.verdict(key) != Some(Verdict::Fail(FailReason::MppTimeout))
+            if state.receiving.verdict(key) != Some(Verdict::Fail(FailReason::MppTimeout))
                 || reserved == Some(part.hash)
             {
                 continue;
             }
             coverage.met(self.reason_to_fail(&entry, key, part).ok_or_else(|| {
-                let (waited_ms, timeout_ms) = (state.time_ms() - part.joined_ms, state.settings().mpp_timeout_ms);
+                let (waited_ms, timeout_ms) = (state.time_ms() - part.joined_ms, state.cluster.settings().mpp_timeout_ms);
                 format!(
                     "HTLC {key} of the incomplete set of {} was failed after {waited_ms} ms, but the timeout is \
                      {timeout_ms} ms and no other part needed its place",
@@ -97,7 +98,7 @@ impl IncompleteSetChecker {
         }
         self.check_rejections(&entry)?;
         let parts = self.parts_after(&entry);
-        if self.level >= level::JAMMING {
+        if self.level >= level::SINCE.competing_sets {
             self.check_shares(&entry, &parts)?;
         }
         (self.parts, self.level) = (parts, state.feature_level());
@@ -111,8 +112,8 @@ impl IncompleteSetChecker {
         key: &CircuitKey,
         part: &UndecidedPart,
     ) -> Option<Condition> {
-        let (state, resists_jamming) = (entry.state, self.level >= level::JAMMING);
-        let (now_ms, timeout_ms) = (state.time_ms(), state.settings().mpp_timeout_ms);
+        let (state, resists_jamming) = (entry.state, self.level >= level::SINCE.competing_sets);
+        let (now_ms, timeout_ms) = (state.time_ms(), state.cluster.settings().mpp_timeout_ms);
         if now_ms >= part.set_started_ms + timeout_ms && now_ms >= part.joined_ms + timeout_ms / 2 {
             return Some(Condition::SetTimedOut);
         }
@@ -120,10 +121,10 @@ impl IncompleteSetChecker {
             return None;
         }
         if entry.accepts(&part.hash) {
-            let has_lost = state.sets_of(&part.hash).any(|set| set.total_msat != part.total_msat);
+            let has_lost = state.receiving.sets_of(&part.hash).any(|set| set.total_msat != part.total_msat);
             return Some(if has_lost { Condition::CompetingSetLost } else { Condition::UnneededPartFailed });
         }
-        let session = state.front_node(&key.node).and_then(|front| front.session.as_ref());
+        let session = state.cluster.front_node(&key.node).and_then(|front| front.session.as_ref());
         let is_stalled = part.was_accepted
             && session.is_some_and(|session| session.inactive_channels.contains(&key.chan_id))
             && entry.proposals.iter().any(|(_, proposed)| proposed.hash == part.hash);
@@ -144,7 +145,7 @@ impl IncompleteSetChecker {
             .collect();
         let keys: Vec<_> = known.map(|(key, _)| key).chain(new.iter().map(|(key, _)| key)).collect();
         let is_set_full =
-            u32::try_from(keys.len()).is_ok_and(|all| all > entry.state.settings().parts_per_set_max);
+            u32::try_from(keys.len()).is_ok_and(|all| all > entry.state.cluster.settings().parts_per_set_max);
         if is_set_full && new.iter().any(|(_, proposed)| proposed.outgoing_amount_msat > part.amount_msat) {
             return Some(Condition::PartDisplaced);
         }
@@ -165,7 +166,7 @@ impl IncompleteSetChecker {
             if proposed.outgoing_amount_msat.0 <= JUNK_MAX_MSAT {
                 self.flooded.insert(proposed.hash);
             } else if let Some(Verdict::Fail(FailReason::IncorrectDetails { cause, .. })) =
-                entry.state.verdict(key)
+                entry.state.receiving.verdict(key)
                 && matches!(cause, DetailsCause::WrongTotal | DetailsCause::TooMuch)
                 && self.flooded.contains(&proposed.hash)
             {
@@ -197,13 +198,16 @@ impl IncompleteSetChecker {
 
     fn parts_after(&self, entry: &AppliedEntry<'_>) -> UndecidedParts {
         let (state, mut parts) = (entry.state, UndecidedParts::new());
-        for invoice in state.undecided_sets() {
+        for invoice in state.receiving.undecided_sets() {
             let is_accepted = invoice.state == InvoiceState::Accepted || entry.accepts(&invoice.hash);
-            for set in state.sets_of(&invoice.hash) {
+            for set in state.receiving.sets_of(&invoice.hash) {
                 // Below feature level 9, the state records only when the set started.
-                let joined_ms =
-                    if self.level >= level::JAMMING { state.time_ms() } else { set.started_at_ms };
-                for htlc in set.parts.iter().filter_map(|key| state.htlc(key)) {
+                let joined_ms = if self.level >= level::SINCE.competing_sets {
+                    state.time_ms()
+                } else {
+                    set.started_at_ms
+                };
+                for htlc in set.parts.iter().filter_map(|key| state.receiving.htlc(key)) {
                     let known = self.parts.get(&htlc.key);
                     let part = UndecidedPart {
                         hash: invoice.hash,
@@ -241,7 +245,8 @@ mod tests {
             Envelope { format: COMMAND_FORMAT, time_ms: NOW_MS, request_id: None, command: Command::Tick };
         state.apply(LogPosition { term: 1, index: 1 }, Some(&tick), &MemoryArchive::default()).unwrap();
         let entry = AppliedEntry { state: &state, proposals: Vec::new(), events: &[] };
-        let checker = IncompleteSetChecker { level: level::JAMMING, ..IncompleteSetChecker::default() };
+        let checker =
+            IncompleteSetChecker { level: level::SINCE.competing_sets, ..IncompleteSetChecker::default() };
         let key = CircuitKey { node: NodePubkey([2; 33]), chan_id: 1, htlc_id: 1 };
         for (set_age_ms, part_age_ms, is_allowed) in [
             (60_000, 30_000, true),

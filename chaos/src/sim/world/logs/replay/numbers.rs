@@ -1,6 +1,6 @@
 use mux_raft::archive::MemoryArchive;
 use mux_raft::machine::State;
-use mux_raft::machine::archive::ArchiveLookup as _;
+use mux_raft::machine::model::archive::ArchiveLookup as _;
 use mux_raft::machine::model::{Event, EventKind};
 
 /// The last sequence number of each kind. Applications page and subscribe by these numbers, so they must have no gaps.
@@ -28,8 +28,8 @@ impl SequenceNumbers {
             EventKind::Settled { .. } | EventKind::Partial { .. } => &mut self.settle,
             _ => return Ok(()),
         };
-        let archived = || archive.invoice(state.archive_tip(), &event.hash).ok().flatten();
-        let invoice = state.invoice(&event.hash).cloned().or_else(|| Some(archived()?.invoice));
+        let archived = || archive.invoice(state.books.archive_tip(), &event.hash).ok().flatten();
+        let invoice = state.receiving.invoice(&event.hash).cloned().or_else(|| Some(archived()?.invoice));
         let invoice = invoice.ok_or_else(|| format!("no invoice for {event:?}"))?;
         match event.kind {
             EventKind::Added => next(number, "add_index", invoice.add_index, event),

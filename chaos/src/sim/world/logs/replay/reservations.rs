@@ -3,8 +3,8 @@
 //! A proxy may have the reservation and no later entry, so a restore would contradict any other outcome.
 
 use crate::sim::coverage::{Condition, Coverage};
-use mux_raft::machine::internal::InternalCommand;
 use mux_raft::machine::model::{Event, EventKind, InvoiceKind};
+use mux_raft::machine::receiving::internal::InternalCommand;
 use mux_raft::machine::{Command, State};
 use mux_raft::types::PaymentHash;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ impl ReservationChecker {
                 _ => {}
             }
         }
-        self.reserved.retain(|hash, _| state.internal_payment(hash).is_some());
+        self.reserved.retain(|hash, _| state.sending.internal_payment(hash).is_some());
         match command {
             Some(Command::OfferHtlcs { offers, .. } | Command::OfferHtlcsWithRecords { offers, .. }) => {
                 let is_reserved = offers.iter().any(|one| self.reserved.contains_key(&one.hash));
@@ -47,11 +47,14 @@ impl ReservationChecker {
             Some(Command::Internal(command)) => {
                 if let InternalCommand::Reserve { hash, id, claim } = &**command
                     && state
+                        .sending
                         .internal_payment(hash)
                         .is_some_and(|one| one.id == *id && self.payments.insert(one.index))
                 {
-                    self.reserved
-                        .insert(*hash, state.settings().auto_settle && claim.terms.kind != InvoiceKind::Hold);
+                    self.reserved.insert(
+                        *hash,
+                        state.cluster.settings().auto_settle && claim.terms.kind != InvoiceKind::Hold,
+                    );
                     return Ok(Some(*hash));
                 }
             }

@@ -53,7 +53,7 @@ pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(|context, _| Vec::from_iter(context.read_cluster(of_restore))),
     Check::Cluster(|context, _| {
         let summary = "A restore would lack the current keys, because no recovery file has been written since they were replaced.";
-        let is_outdated = context.read_cluster(State::is_recovery_file_outdated);
+        let is_outdated = context.read_cluster(|state| state.restore.is_recovery_file_outdated());
         Vec::from_iter(is_outdated.then(|| RECOVERY_FILE_OUTDATED.raise(summary.into())))
     }),
     Check::Cluster(|context, facts| {
@@ -105,12 +105,12 @@ fn absent() -> Finding {
 }
 
 pub(in crate::handlers) fn of_restore(state: &State) -> Option<Finding> {
-    if let Some(gap) = state.unaccepted_gaps().first() {
-        let first = describe_gap(&state.calendar().dated_gap(gap));
+    if let Some(gap) = state.restore.unaccepted_gaps().first() {
+        let first = describe_gap(&state.cluster.calendar().dated_gap(gap));
         let summary = "Subscribers cannot resume and earlier invoices are refused, because the restore may lack payments.";
         return Some(RESTORE_INCOMPLETE.raise(summary.into()).detail(&first).critical(true));
     }
-    let proxy = state.awaited_proxies().pop_first()?;
+    let proxy = state.sets().awaited_proxies().pop_first()?;
     let summary = format!(
         "The payments of some invoices wait, because the earlier cluster may have settled them through the proxy at {proxy}."
     );

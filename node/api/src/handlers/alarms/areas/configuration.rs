@@ -68,7 +68,7 @@ pub(super) const CHECKS: &[Check] = &[
             .about_replica(id)
     }),
     Check::Cluster(|context, _| {
-        let margin = context.read_cluster(|state| state.narrow_margin());
+        let margin = context.read_cluster(|state| state.sets().narrow_margin());
         let raise = |margin| {
             MARGIN_NARROW.raise(format!(
                 "A late settle has {margin} blocks to reach its node, where LND's own invoices have 18."

@@ -3,7 +3,7 @@
 use super::guarantees::GUARANTEE_OFF;
 use super::*;
 use mux_raft::machine::State;
-use mux_raft::machine::disk_space::{DiskStage, Headroom, NewWork};
+use mux_raft::machine::books::disk_space::{DiskStage, Headroom, NewWork};
 use mux_raft::types::ReplicaId;
 use muxd_replica::telemetry::recent::MetricValues;
 
@@ -118,11 +118,11 @@ fn rounded(seconds: f64) -> String {
 
 /// Says what the cluster refuses for lack of disk space.
 fn of_cluster(state: &State) -> Option<Finding> {
-    let refused = match state.disk_stage() {
+    let refused = match state.books.disk_stage() {
         DiskStage::Normal => return None,
         DiskStage::Shares => {
-            let all = state.all_applications().values().filter(|one| !one.is_removed);
-            let over = all.filter(|one| state.disk_refusal(NewWork::Record, Some(one.id)).is_some());
+            let all = state.applications.all_applications().values().filter(|one| !one.is_removed);
+            let over = all.filter(|one| state.books.disk_refusal(NewWork::Record, Some(one.id)).is_some());
             let names = over.map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
             if names.is_empty() {
                 return None;
@@ -133,7 +133,7 @@ fn of_cluster(state: &State) -> Option<Finding> {
         DiskStage::NoPayments => "all new invoices, offers and payments".to_owned(),
     };
     let summary = format!("The cluster refuses {refused}, because disk space is low.");
-    Some(DISK_RESERVE.raise(summary).critical(state.disk_stage() > DiskStage::Shares))
+    Some(DISK_RESERVE.raise(summary).critical(state.books.disk_stage() > DiskStage::Shares))
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ fn of_replica(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
 /// A restore cannot fence the proxy of a standby LND, which has no means to check a macaroon. The texts do not name this
 /// replica, so that the overview merges the reports of all replicas.
 fn of_fences(context: &Context) -> Vec<Finding> {
-    let is_restored = context.read_cluster(|state| state.fence_token().counter > 0);
+    let is_restored = context.read_cluster(|state| state.restore.fence_token().counter > 0);
     let links = context.running_links.get().filter(|_| is_restored);
     let raise = |(alias, address): (String, String)| {
         let summary = format!(

@@ -77,7 +77,7 @@ fn of_links(context: &Context) -> Vec<Finding> {
     let fronts = links.front_nodes();
     let can_bypass = |node| fronts.iter().any(|front| front.node == node && front.endpoints.len() > 1);
     let (mut views, mut found) = (links.views(), Vec::new());
-    let is_live = |node| context.read_cluster(|state| state.is_link_live(&node));
+    let is_live = |node| context.read_cluster(|state| state.nodes().is_link_live(&node));
     // An election or a handover briefly stops a copy that excuses another.
     let may_be_excused_soon = !views.iter().all(|view| is_live(view.node));
     let copies = views.iter_mut().filter_map(|view| {
@@ -113,7 +113,8 @@ fn of_mark(context: &Context) -> Vec<Finding> {
     }
     let deadline = |view: FrontNodeView| {
         let recorded = context.read_cluster(|state| {
-            let undecided = state.unresolved_htlcs(&view.node).filter(|htlc| htlc.verdict.is_none());
+            let undecided =
+                state.receiving.unresolved_htlcs(&view.node).filter(|htlc| htlc.verdict.is_none());
             undecided.map(|htlc| htlc.incoming_expiry).min()
         });
         let height =

@@ -160,7 +160,7 @@ fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
         // Every election interrupts the sessions, without a change of the links.
         let (has_session, is_interrupted) = context.read_cluster(|state| {
             let is_interrupted =
-                state.interrupted_front_nodes().any(|front| node.pub_key[..] == front.node.0);
+                state.nodes().interrupted_front_nodes().any(|front| node.pub_key[..] == front.node.0);
             (has_fresh_session(state, &node.pub_key), is_interrupted)
         });
         let finding = of_stream(node, &links_to(facts.reports, &node.pub_key), has_session, is_interrupted);
@@ -177,7 +177,7 @@ fn of_streams(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
 fn has_left(context: &Context, facts: &ClusterFacts<'_>, node: &FrontNodeOverview) -> bool {
     let key = NodePubkey::try_from(&*node.pub_key);
     let is_joined =
-        key.is_ok_and(|key| context.read_cluster(|state| state.front_node_access(&key).is_some()));
+        key.is_ok_and(|key| context.read_cluster(|state| state.cluster.front_node_access(&key).is_some()));
     node.disabled && !is_joined && links_to(facts.reports, &node.pub_key).is_empty()
 }
 
@@ -191,7 +191,7 @@ fn left(node: &FrontNodeOverview) -> Finding {
 
 /// Ignores the session's term, as `mux_lnd_stream_missing_seconds` does.
 fn has_fresh_session(state: &State, key: &[u8]) -> bool {
-    let front = state.front_nodes().find(|front| front.node.0[..] == *key);
+    let front = state.cluster.front_nodes().find(|front| front.node.0[..] == *key);
     let session = front.and_then(|front| front.session.as_ref());
     session.is_some_and(|session| state.time_ms().saturating_sub(session.heard_at_ms) <= SESSION_FRESH_MS)
 }

@@ -43,7 +43,7 @@ pub(in crate::handlers) fn notes(context: &Context) -> Vec<String> {
     for node in context.offers.get().map(|messenger| messenger.named_nodes()).unwrap_or_default() {
         let OfferPath { alias, warnings, .. } = context.offer_path(&node);
         notes.extend(warnings.iter().map(|why| format!("BOLT 12 offers through {alias}: {why}")));
-        if context.read_cluster(|state| state.front_node_mode(&node)) == FrontNodeMode::Disabled {
+        if context.read_cluster(|state| state.cluster.front_node_mode(&node)) == FrontNodeMode::Disabled {
             notes.push(format!(
                 "{alias} is disabled, so it only carries the requests for BOLT 12 offers. To receive through it again, run \
                  `muxcli front-node enable`."

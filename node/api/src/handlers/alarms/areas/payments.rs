@@ -82,7 +82,7 @@ fn at_stake(alarm: &str, summary: String) -> Finding {
 
 /// This cause fires no alert, because every restore has it for a moment. If it lasts, no replica becomes ready.
 fn of_restore(state: &State) -> Option<Finding> {
-    let in_doubt = state.restored().map_or(0, |restored| restored.in_doubt.len());
+    let in_doubt = state.restore.restored().map_or(0, |restored| restored.in_doubt.len());
     let summary = format!("Payments wait, because {in_doubt} HTLCs are undetermined after a restore.");
     let remedy = "Connect all front nodes. If one is lost for good, run `muxcli restore accept`.";
     (in_doubt > 0).then(|| at_stake("in_doubt", summary).remedy(remedy))

@@ -117,8 +117,8 @@ pub(super) const CHECKS: &[Check] = &[
     Check::Cluster(of_quorum),
     Check::Cluster(|context, facts| {
         let voters = facts.overview.replicas.iter().filter(|replica| replica.voter).count();
-        let (is_restored, desired) =
-            context.read_cluster(|state| (state.restored().is_some(), state.wanted().len()));
+        let (is_restored, desired) = context
+            .read_cluster(|state| (state.restore.restored().is_some(), state.cluster.members.wanted().len()));
         Vec::from_iter(of_voters(voters, is_restored, desired))
     }),
     Check::Cluster(of_members),
@@ -136,7 +136,8 @@ pub(super) const CHECKS: &[Check] = &[
 /// Returns whether this replica has not joined the cluster yet, or is being removed from it.
 fn is_outside(context: &Context, facts: &ClusterFacts<'_>) -> bool {
     let id = context.consensus.status().borrow().id;
-    facts.overview.replicas.is_empty() || context.read_cluster(|state| state.retired_replicas().contains(&id))
+    facts.overview.replicas.is_empty()
+        || context.read_cluster(|state| state.cluster.members.retired_replicas().contains(&id))
 }
 
 fn of_quorum(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
@@ -197,9 +198,14 @@ fn of_awaited_links(context: &Context) -> Vec<Finding> {
 }
 
 fn earliest_hold_deadline(state: &State) -> Option<u32> {
-    let sets =
-        state.accepted_sets().filter(|invoice| invoice.needs_preimage()).flat_map(|invoice| &invoice.set);
-    sets.flat_map(|set| &set.parts).filter_map(|key| Some(state.htlc_deadline(state.htlc(key)?))).min()
+    let sets = state
+        .receiving
+        .accepted_sets()
+        .filter(|invoice| invoice.needs_preimage())
+        .flat_map(|invoice| &invoice.set);
+    sets.flat_map(|set| &set.parts)
+        .filter_map(|key| Some(state.sets().htlc_deadline(state.receiving.htlc(key)?)))
+        .min()
 }
 
 fn of_members(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {

@@ -101,7 +101,7 @@ pub(super) const CHECKS: &[Check] = &[
         context.sender.availability(Scope::Cluster).payers.iter().filter_map(of_payer).collect()
     }),
     Check::Cluster(|context, _| {
-        let has_paid = context.read_cluster(|state| state.sending_totals().succeeded > 0);
+        let has_paid = context.read_cluster(|state| state.sending.sending_totals().succeeded > 0);
         of_cluster(&context.sender.availability(Scope::Cluster), has_paid)
     }),
 ];

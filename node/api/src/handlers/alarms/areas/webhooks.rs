@@ -26,9 +26,16 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     Check::Cluster(|context, _| {
         context.read_cluster(|state| {
-            let has_missed =
-                |id: &u64| [false, true].iter().any(|kind| state.missed_events(*id, *kind).is_some());
-            state.webhooks().map(|webhook| webhook.id).filter(has_missed).map(of_missed_events).collect()
+            let has_missed = |id: &u64| {
+                [false, true].iter().any(|kind| state.applications.missed_events(*id, *kind).is_some())
+            };
+            state
+                .applications
+                .webhooks()
+                .map(|webhook| webhook.id)
+                .filter(has_missed)
+                .map(of_missed_events)
+                .collect()
         })
     }),
     Check::Replica(|context, _| {

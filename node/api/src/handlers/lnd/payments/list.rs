@@ -68,7 +68,8 @@ fn page(
         (true, offset) => (1, offset - 1),
         (false, offset) => (offset.saturating_add(1), u64::MAX),
     };
-    let (mut payments, calendar) = (Vec::new(), cell.unscoped().read(|state| state.calendar().clone()));
+    let (mut payments, calendar) =
+        (Vec::new(), cell.unscoped().read(|state| state.cluster.calendar().clone()));
     while payments.len() < wanted {
         let events = cell.payment_events(first..=last, request.reversed, BATCH)?;
         let Some((reached, _)) = events.last() else { break };

@@ -3,10 +3,10 @@
 use crate::handlers::context::Context;
 use mux_proto::lnrpc::BlindedPaymentPath;
 use mux_proto::routerrpc::SendPaymentRequest;
-use mux_raft::machine::internal::InvoiceClaim;
+use mux_raft::machine::applications::offers::OfferPayment;
 use mux_raft::machine::model::InvoiceTerms;
-use mux_raft::machine::offers::OfferPayment;
-use mux_raft::machine::parts::{CustomRecords, RECORD_BYTES_PER_ENTRY_MAX};
+use mux_raft::machine::model::parts::{CustomRecords, RECORD_BYTES_PER_ENTRY_MAX};
+use mux_raft::machine::receiving::internal::InvoiceClaim;
 use mux_raft::types::{ApplicationId, PaymentHash, PaymentSecret};
 use muxd_lightning::blinding::open_last_hop;
 use muxd_lightning::invoice::LND_HOLD_EXPIRY_DELTA;
@@ -37,8 +37,10 @@ impl OwnInvoice {
     ) -> Option<Self> {
         let data = &paths.first()?.blinded_path.as_ref()?.blinded_hops.last()?.encrypted_data;
         let scids: Vec<_> = context.read_cluster(|state| {
-            let policies =
-                state.all_front_nodes().flat_map(|front| front.former_policies.iter().chain([&front.policy]));
+            let policies = state
+                .cluster
+                .all_front_nodes()
+                .flat_map(|front| front.former_policies.iter().chain([&front.policy]));
             policies.map(|policy| policy.scid).collect()
         });
         let (secret, offer) =

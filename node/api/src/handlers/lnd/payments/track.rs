@@ -83,7 +83,8 @@ pub(in crate::handlers::lnd) async fn track_payment(
         Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final, Ok)),
         None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
     };
-    let is_unknown = |root_key| !call.context.read_cluster(|state| state.was_declined(root_key, &hash));
+    let is_unknown =
+        |root_key| !call.context.read_cluster(|state| state.sending.was_declined(root_key, &hash));
     match found {
         Some(updates) if call.caller.may_read => Ok(updates),
         Some(_) => Err(permission_denied()),
@@ -199,7 +200,9 @@ pub(super) async fn final_state(
     let (hash, index, started) = (payment.hash, payment.index, Instant::now());
     let ended = async {
         let mut applied = context.applied();
-        while context.read_cluster(|state| state.payments_with_hash(&hash).any(|open| open.index == index)) {
+        while context
+            .read_cluster(|state| state.sending.payments_with_hash(&hash).any(|open| open.index == index))
+        {
             if started.elapsed() > SLOW_AFTER {
                 sleep(SLOW_INTERVAL).await;
             }
@@ -227,7 +230,7 @@ pub(in crate::handlers::lnd) async fn track_payments(
     let Call { context, caller, .. } = call;
     let progress = (!request.no_inflight_updates).then(|| context.sender.progress_of_all(context.scope()));
     let (sequence, mut in_flight): (_, Vec<_>) = context.read(|state| {
-        let dated = |payment| lnd_payment(&state.unscoped().calendar().dated_payment(payment));
+        let dated = |payment| lnd_payment(&state.unscoped().cluster.calendar().dated_payment(payment));
         (state.unscoped().payment_sequence(), state.payments_in_flight().map(dated).collect())
     });
     context.sender.add_htlcs(&mut in_flight);

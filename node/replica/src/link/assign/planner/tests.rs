@@ -107,7 +107,8 @@ impl Cluster {
     }
 
     fn report(&mut self, up: &[ReplicaId]) {
-        let fronts: Vec<FrontNode> = self.log.state().read(|state| state.front_nodes().cloned().collect());
+        let fronts: Vec<FrontNode> =
+            self.log.state().read(|state| state.cluster.front_nodes().cloned().collect());
         for front in fronts {
             let Some(owner) = front.assigned.filter(|owner| up.contains(owner)) else { continue };
             let command = match front.session.filter(|session| session.owner == owner) {
@@ -128,7 +129,7 @@ impl Cluster {
     }
 
     fn owner(&self, number: u8) -> Option<ReplicaId> {
-        self.log.state().read(|state| state.front_node(&node(number)).unwrap().assigned)
+        self.log.state().read(|state| state.cluster.front_node(&node(number)).unwrap().assigned)
     }
 }
 
@@ -280,7 +281,7 @@ fn a_changed_policy_is_announced_under_its_own_scid_and_the_former_one_is_honour
         AssignmentPlanner::new(Arc::new(LinksConfig { front_nodes: fronts, ..LinksConfig::default() }));
     cluster.pass_healthy(1_500);
     cluster.log.state().read(|state| {
-        let known = state.front_node(&node(1)).unwrap();
+        let known = state.cluster.front_node(&node(1)).unwrap();
         assert_eq!(known.policy, changed);
         assert_eq!(known.policy_of(former.scid), Some(&former));
     });
@@ -322,7 +323,10 @@ fn a_draining_replica_loses_its_links_to_others() {
 fn a_draining_follower_loses_its_links_and_gets_no_new_ones() {
     let mut cluster = Cluster::healthy_for(1_000, 3);
     let owners = |cluster: &Cluster| -> Vec<ReplicaId> {
-        cluster.log.state().read(|state| state.front_nodes().filter_map(|front| front.assigned).collect())
+        cluster
+            .log
+            .state()
+            .read(|state| state.cluster.front_nodes().filter_map(|front| front.assigned).collect())
     };
     assert!(owners(&cluster).contains(&2));
     cluster.raft.leaving.insert(2);
@@ -404,6 +408,6 @@ fn a_rebalanced_link_that_does_not_come_up_is_soon_moved_to_another_replica() {
     let [Command::AssignLink { node, replica: Some(target) }] = moved[..] else { panic!("{moved:?}") };
     let others: Vec<ReplicaId> = [1, 2, 3].into_iter().filter(|id| *id != target).collect();
     cluster.pass(2_500, &[2, 3], &others);
-    let owner = cluster.log.state().read(|state| state.front_node(&node).unwrap().assigned);
+    let owner = cluster.log.state().read(|state| state.cluster.front_node(&node).unwrap().assigned);
     assert!(owner.is_some_and(|owner| others.contains(&owner)), "{owner:?} after {target}");
 }

@@ -32,7 +32,7 @@ fn a_replayed_htlc_of_a_finished_invoice_is_settled_without_validation() {
     let mut rig = CoreFixture::delivered(AMOUNT);
     let finals = vec![HtlcFinal { chan_id: CHANNEL, htlc_id: 0, outcome: FinalOutcome::Settled }];
     rig.apply(Command::HtlcFinals { node: NODE, finals });
-    assert!(rig.log.state().read(|state| state.htlc(&key(0)).is_none()), "it is in the archive");
+    assert!(rig.log.state().read(|state| state.receiving.htlc(&key(0)).is_none()), "it is in the archive");
     rig.screener = Arc::new(TestScreener { rejects_all: true });
     let proposed = rig.htlc_proposals();
     rig.reopen();
@@ -51,7 +51,7 @@ fn below_the_floor_a_replayed_htlc_of_a_finished_invoice_is_settled() {
     let finals = vec![HtlcFinal { chan_id: CHANNEL, htlc_id: 0, outcome: FinalOutcome::Settled }];
     rig.apply(Command::HtlcFinals { node: NODE, finals });
     assert_eq!(rig.invoice_state(1), Some(InvoiceState::Settled));
-    assert!(rig.log.state().read(|state| state.htlc(&key(0)).is_none()), "it is in the archive");
+    assert!(rig.log.state().read(|state| state.receiving.htlc(&key(0)).is_none()), "it is in the archive");
     rig.reopen();
     rig.deliver(request(1, 0, AMOUNT));
     rig.pass(1_000);
@@ -338,7 +338,7 @@ fn htlcs_that_were_validated_together_are_proposed_in_one_entry() {
             LinkOutput::Screen { number, htlc, request, context, .. } => (
                 number,
                 htlc,
-                ScreenResult::Screened(rig.screener.screen(&request, &context), CustomRecords::default()),
+                ScreenResult::Screened(rig.screener.screen(&request, &context), PayerNotes::default()),
             ),
             other => panic!("{other:?}"),
         };
@@ -367,20 +367,22 @@ fn off_chain_htlcs_are_not_proposed_until_the_block_height_is_known() {
 #[test]
 fn htlcs_with_large_custom_records_are_proposed_in_entries_that_fit() {
     let mut rig = CoreFixture::up_without_auto_settle();
-    (rig.records, rig.keep_proposals) = (CustomRecords(vec![(65_537, vec![7; 1_200])]), true);
+    (rig.records.records, rig.keep_proposals) =
+        (mux_raft::machine::model::parts::CustomRecords(vec![(65_537, vec![7; 1_200])]), true);
     for payment in 1..=20 {
         rig.deliver(request(payment, payment.into(), AMOUNT));
     }
     rig.resume_commits();
     for payment in 1..=20 {
-        let records = rig.log.state().read(|state| state.parts_of(&hash(payment))[0].custom_records.clone());
-        assert_eq!(records, rig.records, "{payment}");
+        let records =
+            rig.log.state().read(|state| state.receiving.parts_of(&hash(payment))[0].custom_records.clone());
+        assert_eq!(records, rig.records.records, "{payment}");
     }
 }
 
 #[test]
 fn without_disk_space_a_new_payment_is_failed_back_unrecorded_and_one_that_has_begun_completes() {
-    use mux_raft::machine::disk_space::{DiskSpaceCommand, Headroom};
+    use mux_raft::machine::books::disk_space::{DiskSpaceCommand, Headroom};
     let measured =
         |bytes| Command::DiskSpace(DiskSpaceCommand::Measured(Headroom { bytes, reserve_bytes: 9_000 }));
     let mut rig = CoreFixture::delivered(AMOUNT / 2);

@@ -185,7 +185,7 @@ fn a_final_resolution_is_committed_before_the_first_link_report_of_a_new_term() 
     rig.keep_proposals = false;
     rig.pass(1_500);
     assert!(rig.proposed[before..].iter().any(is_report));
-    let htlc = rig.log.state().read(|state| state.htlc(&key(0)).cloned().unwrap());
+    let htlc = rig.log.state().read(|state| state.receiving.htlc(&key(0)).cloned().unwrap());
     assert!(htlc.gone);
 }
 

@@ -1,7 +1,7 @@
 //! Tests of HTLCs that the link gives up without proposing them, and of their replays.
 
 use super::*;
-use mux_raft::machine::disk_space::{DiskSpaceCommand, Headroom};
+use mux_raft::machine::books::disk_space::{DiskSpaceCommand, Headroom};
 use mux_raft::machine::level;
 use muxd_front_node::NodeKind;
 

@@ -24,7 +24,8 @@ fn only_the_link_owner_force_closes_a_channel() {
     let mut rig = stranded();
     rig.close();
     rig.give_session_to_other();
-    let session = rig.log.state().read(|state| state.front_node(&NODE).unwrap().session.clone().unwrap().id);
+    let session =
+        rig.log.state().read(|state| state.cluster.front_node(&NODE).unwrap().session.clone().unwrap().id);
     rig.apply(Command::LinkReport {
         node: NODE,
         session,
@@ -122,7 +123,8 @@ fn an_htlc_settled_on_chain_is_recorded_and_raises_no_alarm_after_its_expiry() {
     set_height(&mut rig, EXPIRY - 20);
     rig.deliver(on_chain(with_an_output()));
     assert_eq!(rig.sent.len(), 2, "it is settled there");
-    let recorded = |rig: &CoreFixture| rig.log.state().read(|state| state.htlc(&key(0)).cloned().unwrap());
+    let recorded =
+        |rig: &CoreFixture| rig.log.state().read(|state| state.receiving.htlc(&key(0)).cloned().unwrap());
     assert!(recorded(&rig).on_chain && recorded(&rig).verdict == Some(Verdict::Settle));
     set_height(&mut rig, EXPIRY - 12);
     assert_eq!(rig.remedies, [RescueRemedy::Close, RescueRemedy::Claim]);
@@ -145,7 +147,7 @@ fn an_on_chain_htlc_without_its_channel_id_is_settled_after_the_decision() {
 }
 
 fn is_on_chain(rig: &CoreFixture) -> bool {
-    rig.log.state().read(|state| state.htlc(&key(0)).unwrap().on_chain)
+    rig.log.state().read(|state| state.receiving.htlc(&key(0)).unwrap().on_chain)
 }
 
 #[test]
@@ -202,7 +204,7 @@ fn a_claim_without_a_second_delivery_is_recorded_as_on_chain_before_it_is_final(
     rig.tell(|core, state, now| core.final_known(htlc(0), outcome, state, now));
     for expected in [&[false][..], &[true], &[]] {
         rig.tell(|core, state, _| {
-            let unresolved = state.unresolved_htlcs(&core.config.node);
+            let unresolved = state.receiving.unresolved_htlcs(&core.config.node);
             assert_eq!(unresolved.map(|htlc| htlc.on_chain).collect::<Vec<_>>(), expected);
         });
         rig.pass(1_000);

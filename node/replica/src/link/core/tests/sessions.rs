@@ -89,7 +89,7 @@ fn held_htlcs_are_proposed_again_when_their_session_is_lost_on_the_same_stream()
     let session = rig.core.session().unwrap();
     rig.apply(Command::LinkDown { node: NODE, session });
     rig.pass(300);
-    let recorded = rig.log.state().read(|state| state.htlc(&key(0)).unwrap().session);
+    let recorded = rig.log.state().read(|state| state.receiving.htlc(&key(0)).unwrap().session);
     assert_eq!(Some(recorded), rig.core.session());
     assert!(recorded > session);
 }
@@ -200,7 +200,7 @@ fn link_reports_are_sent_once_a_second_and_immediately_after_a_change() {
     rig.tell(LinkCore::state_changed);
     assert_eq!(reports(&rig), start + 4, "a new term confirms the session");
     let term = rig.log.state().read(|state| {
-        let session = state.front_node(&NODE).unwrap().session.clone().unwrap();
+        let session = state.cluster.front_node(&NODE).unwrap().session.clone().unwrap();
         (session.confirmed_term, state.applied().term)
     });
     assert_eq!(term.0, term.1);
@@ -231,7 +231,7 @@ fn a_tip_that_is_not_confirmed_any_more_is_not_reported() {
 fn a_stream_that_ends_is_reported_down() {
     let mut rig = CoreFixture::up();
     rig.close();
-    let session = rig.log.state().read(|state| state.front_node(&NODE).unwrap().session.clone());
+    let session = rig.log.state().read(|state| state.cluster.front_node(&NODE).unwrap().session.clone());
     assert_eq!(session, None, "an owner cut off from its LND says so, and the leader moves the link");
 }
 
@@ -240,7 +240,7 @@ fn a_session_from_before_a_restart_is_reported_down() {
     let rig = CoreFixture::up();
     let mut again = CoreFixture::with(rig.log, false);
     again.pass(100);
-    let session = again.log.state().read(|state| state.front_node(&NODE).unwrap().session.clone());
+    let session = again.log.state().read(|state| state.cluster.front_node(&NODE).unwrap().session.clone());
     assert_eq!(session, None);
 }
 
@@ -265,7 +265,7 @@ fn an_htlc_on_an_inactive_channel_is_proposed_after_the_channel_is_recorded_as_i
     rig.commit_kept();
     assert_eq!(rig.htlc_proposals(), 1);
     let inactive = |state: &State| {
-        let session = state.front_node(&NODE).and_then(|front| front.session.clone());
+        let session = state.cluster.front_node(&NODE).and_then(|front| front.session.clone());
         session.is_some_and(|session| session.inactive_channels.contains(&CHANNEL))
     };
     assert!(rig.log.state().read(inactive));
@@ -313,7 +313,8 @@ fn a_link_claim_fails_if_another_replica_has_opened_a_session_in_the_meantime() 
     rig.resume_commits();
     rig.pass(1_000);
     assert_eq!((rig.core.has_claim(), rig.core.session()), (false, None));
-    let owner = rig.log.state().read(|state| state.front_node(&NODE).and_then(|front| front.assigned));
+    let owner =
+        rig.log.state().read(|state| state.cluster.front_node(&NODE).and_then(|front| front.assigned));
     assert_eq!(owner, Some(OTHER));
     // The other replica also crashes, before the leader reassigns the link.
     assert!(rig.core.may_claim());
