@@ -197,6 +197,16 @@ mod tests {
     }
 
     #[test]
+    fn the_spent_tokens_of_one_owner_do_not_keep_another_from_logging_out() {
+        let id = |number: usize| std::array::from_fn(|at| number.to_le_bytes().get(at).copied().unwrap_or(0));
+        let spent = SpentHere::default();
+        (0..SPENT_MAX).for_each(|number| spent.insert(id(number), Some(7), 0, 10).unwrap());
+        assert_eq!(spent.insert(id(SPENT_MAX), Some(7), 9, 10), Err(TokenError::TooMany));
+        assert_eq!(spent.insert(id(SPENT_MAX), None, 9, 10), Ok(()));
+        assert_eq!(spent.insert(id(SPENT_MAX + 1), Some(7), 10, 10), Ok(()));
+    }
+
+    #[test]
     fn a_changed_truncated_or_foreign_token_is_refused() {
         let key = TokenKey::derive(b"seed");
         let sent = hex::decode(key.seal(Purpose::Ticket, MACAROON, 0).text).unwrap();

@@ -30,15 +30,56 @@ pub fn close_height(expiry: BlockHeight, margin: BlockHeight) -> BlockHeight {
     expiry.saturating_sub(LND_BROADCAST_DELTA.saturating_add(margin))
 }
 
-/// Returns whether a settled HTLC that is neither final nor on chain needs a force-close now. `is_recent` means that it
-/// may be about to settle off chain.
-#[must_use]
-pub const fn is_due(
-    (close_height, expiry): (BlockHeight, BlockHeight),
-    height: BlockHeight,
-    is_recent: bool,
-) -> bool {
-    height >= close_height && !(is_recent && expiry.saturating_sub(height) > LND_INTERCEPT_DELTA)
+/// What a link or a proxy knows about an HTLC that is decided to settle, and is not final.
+#[derive(Clone, Copy, Debug)]
+pub struct PendingSettle {
+    /// The HTLC's [`close_height`], or `None` if it must never cause a force-close.
+    pub close_height: Option<BlockHeight>,
+    /// The CLTV expiry.
+    pub expiry: BlockHeight,
+    /// Whether the channel has closed.
+    pub is_on_chain: bool,
+    /// Whether its outcome can no longer be determined. Only a link knows that.
+    pub is_unconfirmed: bool,
+    /// For how long it could have settled off chain. `None` if its peer is known to be offline, or the time is unknown.
+    pub waited_ms: Option<u64>,
+}
+
+/// What a [`PendingSettle`] needs at one block height.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Danger {
+    /// It can wait, or nothing helps any more.
+    None,
+    /// Its channel must be force-closed now.
+    NeedsClose,
+    /// It is on chain, and LND must claim it before it expires.
+    NeedsClaim,
+}
+
+impl PendingSettle {
+    /// Returns what the HTLC needs.
+    #[must_use]
+    pub fn danger(self, height: BlockHeight) -> Danger {
+        let blocks_left = self.expiry.saturating_sub(height);
+        // A separate alarm covers an UNCONFIRMED HTLC that is on chain or expired. Any other may still have an open channel, if
+        // its front node was removed and added again. `ListChannels` cannot rule that out, because it omits borked channels.
+        let is_past_help = if self.is_on_chain {
+            self.is_unconfirmed || blocks_left == 0
+        } else {
+            self.is_unconfirmed && blocks_left == 0
+        };
+        let may_settle =
+            self.waited_ms.is_some_and(|ms| ms < OFF_CHAIN_GRACE_MS) && blocks_left > LND_INTERCEPT_DELTA;
+        if is_past_help || self.close_height.is_none_or(|close_height| height < close_height) {
+            Danger::None
+        } else if self.is_on_chain {
+            Danger::NeedsClaim
+        } else if may_settle {
+            Danger::None
+        } else {
+            Danger::NeedsClose
+        }
+    }
 }
 
 /// The last attempt to close each channel. An attempt can have no effect without failing (LND may not list the channel), so

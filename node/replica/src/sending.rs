@@ -191,7 +191,7 @@ impl Sender {
 
     /// Commits a command, and proposes it again until the deadline if its outcome is unknown.
     pub async fn commit(&self, command: SendingCommand, deadline: Instant) -> Result<(), SendError> {
-        self.propose(Command::Sending(Box::new(command)), deadline).await
+        self.propose(self.read(|state| state.sending_command(command)), deadline).await
     }
 
     /// Commits the end of an attempt in which the payee received `sent_msat`, like [`Self::commit`].

@@ -268,7 +268,7 @@ mod tests {
         let nodes = [NodePubkey([2; 33]), NodePubkey([3; 33])];
         for (generation, node) in [0, 9].into_iter().zip(nodes) {
             let (hash, tag) = (PaymentHash([1; 32]), AttemptTag([1; 16]));
-            let outcome = Outcome::Failed(Failure { reason: FailureReason::NoRoute, detail: String::new() });
+            let outcome = Outcome::Failed(Failure::new(FailureReason::NoRoute, String::new()));
             let next = Some(AttemptRequest { node, tag, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 });
             let command = Command::Sending(Box::new(SendingCommand::EndAttempt { hash, tag, outcome, next }));
             let envelope = Envelope { format: command.level(), time_ms: 0, request_id: None, command };

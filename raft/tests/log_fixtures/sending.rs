@@ -26,7 +26,7 @@ pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
         follows: 0,
         attempt: Ok(request(number)),
     };
-    let failure = |reason| Failure { reason, detail: "why".into() };
+    let failure = |reason| Failure::new(reason, "why");
     let paid = Success { preimage: Preimage([1; 32]), fee_msat: Msat(7), htlcs: vec![5], is_foreign: false };
     let limits = BudgetLimits {
         payment_max_msat: Msat(2_000),

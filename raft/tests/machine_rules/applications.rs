@@ -113,7 +113,7 @@ fn an_application_is_removed_only_without_an_accepted_invoice_and_is_not_paid_af
     world.hold(1, owned_htlc(1, whole_htlc(1, 1)));
     world.hold(1, owned_htlc(1, part(2, 2, 400, 1_000)));
     assert!(
-        matches!(world.try_manage(remove()), Reply::Rejected(Rejection::Invalid(why)) if why.contains("1 accepted"))
+        matches!(world.try_manage(remove()), Reply::Rejected(Rejection::Invalid(why)) if why.to_string().contains("1 accepted"))
     );
     world.settle(1);
     world.manage(remove());

@@ -130,7 +130,7 @@ fn an_archived_payment_has_its_owner_in_the_extension_only_from_level_13_on() {
             fee_limit_msat: Msat(0),
             timeout_ms: 1,
         };
-        let attempt = Err(Failure { reason: FailureReason::NoRoute, detail: String::new() });
+        let attempt = Err(Failure::new(FailureReason::NoRoute, String::new()));
         world.run(Command::Sending(Box::new(SendingCommand::Start { payment, follows: 0, attempt })));
         let (bytes, record, extension) = stored(&world).remove(0);
         let is_old = feature_level == level::SINCE.applications;

@@ -195,7 +195,7 @@ fn an_invoice_that_an_outsider_pays_is_not_internal_once_the_clusters_own_paymen
     begin_sending(&mut world, preimage(1), "lnbc1");
     assert_eq!(world.judge(1, whole_htlc(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
-    let outcome = Outcome::Failed(Failure { reason: FailureReason::IncorrectDetails, detail: String::new() });
+    let outcome = Outcome::Failed(Failure::new(FailureReason::IncorrectDetails, String::new()));
     sending(&mut world, SendingCommand::EndAttempt { hash: hash(1), tag: TAG, outcome, next: None });
     assert_eq!(Vec::from_iter(rows(&world).iter().map(|row| row.is_internal)), [false]);
 }

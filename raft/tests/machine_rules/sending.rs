@@ -60,7 +60,7 @@ fn paid(invoice: u8) -> Outcome {
 }
 
 fn no_route() -> Outcome {
-    Outcome::Failed(Failure { reason: FailureReason::NoRoute, detail: String::new() })
+    Outcome::Failed(Failure::new(FailureReason::NoRoute, String::new()))
 }
 
 fn end(invoice: u8, tag_number: u8, outcome: Outcome, next: Option<AttemptRequest>) -> SendingCommand {

@@ -1,6 +1,6 @@
 //! Pins the sentences of the state machine.
 //!
-//! The text of a `Rejection::Invalid`, and of a payment's failure, is part of the state hash. A version that reworded one would
+//! The text of a payment's failure, and below feature level 15 that of a rejection, is part of the state hash. A version that reworded one would
 //! replay an old Raft log to another hash, and would diverge from the other replicas during an upgrade. Most of these texts are
 //! in no fixture, so this test reads them from the source.
 
@@ -43,6 +43,11 @@ impl SourceTexts {
                     let is_attribute =
                         group.delimiter() == Delimiter::Bracket && before.contains(&"#".into());
                     let is_panic = before.iter().any(|name| PANICS.iter().any(|call| name.starts_with(call)));
+                    // The constants in `Reason::Name(…)` become part of its sentence.
+                    let quoted = group.stream().into_iter().map(|one| one.to_string());
+                    let quoted =
+                        quoted.filter(|one| word(at.wrapping_sub(4)) == "Reason" && one.ends_with("_MAX"));
+                    self.sentences.extend(quoted.map(|name| format!("{} quotes {{{name}}}", before[0])));
                     if !is_attribute && !is_panic {
                         self.add(group.stream());
                     }

@@ -150,6 +150,7 @@ impl From<ApiError> for Status {
 mod tests {
     use super::*;
     use mux_raft::machine::model::InvoiceState;
+    use mux_raft::machine::model::reply::Reason;
     use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash};
 
     #[test]
@@ -166,10 +167,10 @@ mod tests {
             (Rejection::UnknownSet(hash).into(), Code::NotFound),
             (Rejection::UnknownFrontNode(node).into(), Code::NotFound),
             (Rejection::WrongState(InvoiceState::Settled).into(), Code::FailedPrecondition),
-            (Rejection::WrongPreimage("x".into()).into(), Code::InvalidArgument),
-            (Rejection::Invalid("x".into()).into(), Code::InvalidArgument),
+            (Rejection::WrongPreimage(Reason::Sentence("x".into())).into(), Code::InvalidArgument),
+            (Rejection::Invalid(Reason::Sentence("x".into())).into(), Code::InvalidArgument),
             (Rejection::NotAssigned.into(), Code::FailedPrecondition),
-            (Rejection::Htlc(key, "is final".into()).into(), Code::FailedPrecondition),
+            (Rejection::Htlc(key, Reason::Sentence("is final".into())).into(), Code::FailedPrecondition),
             (Rejection::StaleSession.into(), Code::FailedPrecondition),
             (ApiError::OutOfRange("x".into()), Code::OutOfRange),
             (ApiError::TooMany("x".into()), Code::ResourceExhausted),

@@ -7,7 +7,7 @@ use mux_machine::mutant::{Mutant, planted};
 use mux_machine::types::Preimage;
 use mux_proto::mux::proxy::v1::Decision;
 use muxd_front_node::ChannelSnapshot;
-use muxd_front_node::rescue::{self, CloseAttempts, CloseFindings, OFF_CHAIN_GRACE_MS};
+use muxd_front_node::rescue::{CloseAttempts, CloseFindings, Danger, PendingSettle};
 use muxd_lightning::htlc::{HtlcAction, Resolution};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -206,11 +206,15 @@ impl HtlcRouter {
     pub(crate) fn begin_closes(&mut self, now: Duration) -> BTreeMap<u64, Vec<(u64, Option<Preimage>)>> {
         let Decisions { kept, attempts, stream_since, .. } = &mut self.decisions;
         let is_due = |(_, kept): &(&HtlcId, &KeptDecision)| {
-            let is_recent = ms(now.saturating_sub(kept.since.max(*stream_since))) < OFF_CHAIN_GRACE_MS;
             let Decision { close_height, expiry, .. } = kept.record;
-            close_height > 0
-                && !kept.is_on_chain
-                && rescue::is_due((close_height, expiry), self.height, is_recent)
+            let settle = PendingSettle {
+                close_height: (close_height > 0).then_some(close_height),
+                expiry,
+                is_on_chain: kept.is_on_chain,
+                is_unconfirmed: false,
+                waited_ms: Some(ms(now.saturating_sub(kept.since.max(*stream_since)))),
+            };
+            settle.danger(self.height) == Danger::NeedsClose
         };
         let due = kept.iter().filter(|_| !self.backend.closes_for_settled).filter(is_due);
         attempts.begin(

@@ -11,13 +11,13 @@ use super::slots::Grant;
 use super::timers::{CALL_TIMEOUT, POLL_INTERVAL, RETRY_PAUSE, SENDER_FIRST, SURVEY_LIMIT};
 use super::{Sender, blinded_hops};
 use crate::macaroon::expiry_caveat;
-use crate::payout_causes::Cause;
+use crate::payout_causes::failure_with;
 use mux_proto::lnrpc::Payment;
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_raft::invariants::{self, precondition};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{
-    AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, SendingCommand,
+    AttemptRequest, AttemptTag, Cause, Failure, FailureReason, Outcome, OutgoingPayment, SendingCommand,
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, Scope};
@@ -89,7 +89,7 @@ impl Sender {
             permit = match &outcome {
                 Outcome::Failed(failure)
                     if failure.reason == FailureReason::Refused
-                        || matches!(Cause::of(failure), Cause::TooSlow | Cause::Disabled) =>
+                        || matches!(failure.cause(), Cause::TooSlow | Cause::Disabled) =>
                 {
                     Some(self.permits.force())
                 }
@@ -213,7 +213,7 @@ impl AttemptTracker<'_> {
         if lacks_route && !is_sender {
             sleep(SENDER_FIRST).await;
         }
-        let is_vague = matches!(&outcome, Outcome::Failed(failure) if Cause::of(failure) == Cause::NoRoute);
+        let is_vague = matches!(&outcome, Outcome::Failed(failure) if failure.cause() == Cause::NoRoute);
         is_vague
             .then(|| self.sender.read(|state| self.name_fee_limit(state)))
             .flatten()
@@ -224,7 +224,7 @@ impl AttemptTracker<'_> {
         let payment = state.sending.payment_in_flight(&self.hash)?;
         let budget_msat = state.sending.budgets().get(&payment.root_key)?.limits.fee_max(payment.amount_msat);
         let cause = if payment.fee_limit_msat < budget_msat { Cause::CallerFee } else { Cause::BudgetFee };
-        Some(cause.failure_with(&format!(" of {}", format_amount(payment.fee_limit_msat.0))))
+        Some(failure_with(cause, &format!(" of {}", format_amount(payment.fee_limit_msat.0))))
     }
 
     async fn prove(&mut self, permit: Option<SendPermit>) -> Outcome {
@@ -273,7 +273,11 @@ impl AttemptTracker<'_> {
                 .ok_or_else(|| refused("the clock is out of range"))?;
             let index = *self.sender.consensus.state().watch_awaited().borrow();
             let client = self.sender.client(&self.request.node).await;
-            let client = client.map_err(|error| refused(&error.to_string()))?.after_entry(index);
+            let client = client.map_err(|error| match error {
+                PayingNodeError::Unreachable => Cause::Unreachable.failure(),
+                other => refused(&other.to_string()),
+            });
+            let client = client?.after_entry(index);
             if !self.sender.nodes().is_some_and(|nodes| nodes.effective().may_pay(&self.request.node)) {
                 return Err(refused("sending through the front node was turned off"));
             }
@@ -310,9 +314,9 @@ impl AttemptTracker<'_> {
                 let why = match records::refusal(&status) {
                     // The macaroon may have expired meanwhile, so the node gets another attempt.
                     why if sent_at.elapsed() > SURVEY_LIMIT
-                        && Cause::of(&why) == Cause::Other(FailureReason::Refused) =>
+                        && why.cause() == Cause::Other(FailureReason::Refused) =>
                     {
-                        Cause::TooSlow.failure_with(&format!(": {}", status.message()))
+                        failure_with(Cause::TooSlow, &format!(": {}", status.message()))
                     }
                     why => why,
                 };

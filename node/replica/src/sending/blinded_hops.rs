@@ -4,9 +4,9 @@
 //! does not match the path. It then panics or leaves the payment in flight (`newRoute` in routing/pathfind.go).
 
 use super::timers::LOOKUP_TIMEOUT;
-use crate::payout_causes::Cause;
 use futures::future::join_all;
 use mux_proto::lnrpc::BlindedPaymentPath;
+use mux_raft::machine::sending::Cause;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndError, Refusal};
 use muxd_lightning::wrapper::are_separate;

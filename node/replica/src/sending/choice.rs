@@ -1,8 +1,7 @@
 //! The pure rule that chooses a node for an attempt, from the answers of one survey.
 
 use super::paths::BlindedPaths;
-use crate::payout_causes::Cause;
-use mux_raft::machine::sending::{Attempt, FailureReason};
+use mux_raft::machine::sending::{Attempt, Cause, FailureReason};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::NodePubkey;
 use std::cmp::Reverse;
@@ -64,7 +63,7 @@ pub(super) fn interruptions(node: NodePubkey, paths: &BlindedPaths, failed: &[At
     }
     let mut failures =
         failed.iter().filter(|one| one.request.node == node).filter_map(|one| one.failure.as_ref());
-    failures.try_fold(0, |count, failure| match (Cause::of(failure), failure.reason) {
+    failures.try_fold(0, |count, failure| match (failure.cause(), failure.reason) {
         (Cause::Waited | Cause::Disabled | Cause::OtherClient, _) => Some(count),
         // The node has untried paths.
         (_, FailureReason::Error | FailureReason::NoRoute) if !paths.is_empty() => Some(count),

@@ -62,10 +62,13 @@ impl Sender {
     /// Names the setting in the failure of a payment that found no route to one of the cluster's invoices.
     pub(super) fn explain_own(&self, is_own: impl FnOnce() -> bool, failed: Failure) -> Failure {
         match self.why_routed().filter(|_| failed.reason == FailureReason::NoRoute && is_own()) {
-            Some(why) => failure(
-                failed.reason,
-                &format!("the cluster's own invoice needs a route, because {why}; {}", failed.detail),
-            ),
+            Some(why) => Failure {
+                cause: failed.cause,
+                ..failure(
+                    failed.reason,
+                    &format!("the cluster's own invoice needs a route, because {why}; {}", failed.detail),
+                )
+            },
             None => failed,
         }
     }

@@ -10,7 +10,7 @@ use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::lnrpc::{Hop, HtlcAttempt, Payment, Route};
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::sending::{Outcome, OutgoingPayment, PaymentOrder};
+use mux_raft::machine::sending::{Failure, Outcome, OutgoingPayment, PaymentOrder};
 use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{ApplicationId, Msat, NodePubkey, PaymentHash, Preimage, Scope};
 use std::borrow::Cow;
@@ -87,7 +87,7 @@ pub fn payment_for(payment: &OutgoingPayment, scope: Scope) -> Cow<'_, OutgoingP
         Some(Outcome::Succeeded(paid)) => {
             (paid.preimage, paid.fee_msat, paid.htlcs) = (Preimage([0; 32]), Msat::ZERO, Vec::new());
         }
-        Some(Outcome::Failed(failure)) => failure.detail.clear(),
+        Some(Outcome::Failed(failure)) => *failure = Failure::new(failure.reason, ""),
         None => {}
     }
     Cow::Owned(shown)

@@ -4,9 +4,9 @@
 //! payment request without that path. The choice depends only on the attempts in the Raft log, so any replica continues it.
 
 use super::slots::PARTS_DEFAULT;
-use crate::payout_causes::Cause;
+use crate::payout_causes::of_path;
 use mux_proto::lnrpc::HtlcAttempt;
-use mux_raft::machine::sending::{Attempt, FailureReason};
+use mux_raft::machine::sending::{Attempt, Cause, FailureReason};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 
@@ -43,7 +43,7 @@ impl BlindedPaths {
                 first_node: route.introduction_node.to_vec(),
                 is_single_hop: route.blinded_hops.len() == 1,
                 htlc_max_msat: terms.htlc_max_msat,
-                failure: Cause::of_path(&route.blinding_point),
+                failure: of_path(&route.blinding_point),
             }
         });
         Self(paths.collect())
@@ -64,9 +64,8 @@ impl BlindedPaths {
                     known.unreachable.extend(tried.iter().map(|at| (request.node, *at)))
                 }
                 FailureReason::Error => {
-                    let mut suspects = tried
-                        .iter()
-                        .filter(|at| tried.len() == 1 || self.0[**at].failure == Cause::of(failure));
+                    let mut suspects =
+                        tried.iter().filter(|at| tried.len() == 1 || self.0[**at].failure == failure.cause());
                     match (suspects.next(), suspects.next()) {
                         (Some(at), None) => known.failed.push(*at),
                         _ => known.is_one_at_a_time = true,
@@ -118,7 +117,7 @@ pub(super) fn explain_failure(htlcs: &[HtlcAttempt]) -> Option<Cause> {
         (source > start && hops.len() - start <= 2)
             .then_some((htlc.resolve_time_ns, &hops[start].blinding_point))
     });
-    failures.min().map(|(_, path_key)| Cause::of_path(path_key))
+    failures.min().map(|(_, path_key)| of_path(path_key))
 }
 
 #[cfg(test)]

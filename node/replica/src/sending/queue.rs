@@ -5,9 +5,10 @@ use super::paths::BlindedPaths;
 use super::records::failure;
 use super::slots::{self, ChannelLoad, Demand, Grant, Turn};
 use super::timers::{CHECK_MIN, CHECK_PER_PAYMENT, TURN_WAIT};
-use crate::payout_causes::Cause;
 use mux_proto::routerrpc::SendPaymentRequest;
-use mux_raft::machine::sending::{AttemptRequest, Failure, FailureReason, IN_FLIGHT_MAX, OutgoingPayment};
+use mux_raft::machine::sending::{
+    AttemptRequest, Cause, Failure, FailureReason, IN_FLIGHT_MAX, OutgoingPayment,
+};
 use mux_raft::machine::{CHANNEL_SLOTS_MAX, State};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;

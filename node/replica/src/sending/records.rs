@@ -4,7 +4,7 @@ use super::core::{PaymentRecord, RecordStatus};
 use super::nodes::describe;
 use super::paths::{BlindedPaths, explain_failure};
 pub use crate::payout_causes::failure;
-use crate::payout_causes::{Cause, payee};
+use crate::payout_causes::{failure_with, payee};
 use bytes::Bytes;
 use mux_proto::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lnrpc::payment::PaymentStatus;
@@ -12,13 +12,13 @@ use mux_proto::lnrpc::{Hop, HtlcAttempt, Payment, PaymentFailureReason as LndRea
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::receiving::internal::INTERNAL_CHAN_ID;
 use mux_raft::machine::sending::{
-    Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome, OutgoingPayment,
-    SendingCommand, Success,
+    Attempt, AttemptRequest, AttemptTag, Cause, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome,
+    OutgoingPayment, SendingCommand, Success,
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{Msat, NodePubkey, Preimage};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
-use muxd_front_node::{TAG_RECORD, settled_msat};
+use muxd_front_node::{PROXY_STOPS, TAG_RECORD, settled_msat};
 use muxd_lightning::wrapper;
 use prost::Message as _;
 
@@ -136,7 +136,7 @@ fn failure_of(payment: &Payment) -> Failure {
     let (reason, detail) = match payment.failure_reason() {
         LndReason::FailureReasonTimeout => (FailureReason::Timeout, "the payment timed out"),
         LndReason::FailureReasonNoRoute => {
-            return hop.map_or_else(|| Cause::NoRoute.failure(), |hop| Cause::Hop.failure_with(&hop));
+            return hop.map_or_else(|| Cause::NoRoute.failure(), |hop| failure_with(Cause::Hop, &hop));
         }
         LndReason::FailureReasonIncorrectPaymentDetails => {
             (FailureReason::IncorrectDetails, "the receiver refused the payment")
@@ -174,7 +174,15 @@ fn failed_hop(htlcs: &[HtlcAttempt]) -> Option<String> {
 
 /// Returns the failure of an attempt whose request LND or its proxy has refused.
 pub(super) fn refusal(status: &tonic::Status) -> Failure {
-    failure(FailureReason::Refused, &describe(status))
+    let detail = describe(status);
+    let causes = [
+        (PROXY_STOPS, Cause::ProxyStops),
+        ("sending.payment_max_sat", Cause::Cap),
+        ("sending.day_max_sat", Cause::Cap),
+    ];
+    let cause = causes.into_iter().find_map(|(words, cause)| detail.contains(words).then_some(cause));
+    let refused = failure(FailureReason::Refused, &detail);
+    Failure { cause: cause.or(refused.cause), ..refused }
 }
 
 /// Returns the reason that LND's API shows.

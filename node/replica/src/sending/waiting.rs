@@ -6,9 +6,8 @@
 use super::Sender;
 use super::nodes::PayingNodes;
 use super::timers::CHECK_MAX;
-use crate::payout_causes::Cause;
 use mux_raft::machine::model::FrontNodeMode;
-use mux_raft::machine::sending::{AttemptTag, Outcome};
+use mux_raft::machine::sending::{AttemptTag, Cause, Outcome};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use tokio::time::sleep;
 

@@ -303,6 +303,14 @@ mod tests {
             },
         });
         assert_eq!(serde_json::from_slice::<serde_json::Value>(&message.body).unwrap(), expected);
+
+        let mut foreign = paid;
+        let Some(PaymentEnd { outcome: Outcome::Succeeded(success), .. }) = &mut foreign.end else {
+            panic!()
+        };
+        success.is_foreign = true;
+        let body: serde_json::Value = serde_json::from_slice(&Message::of_payment(9, &foreign).body).unwrap();
+        assert_eq!(body["data"]["fee_msat"], 0, "another client of the node has paid the fee");
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub use webhooks::{
 };
 
 use super::model::Now;
-use super::model::reply::Rejection;
+use super::model::reply::{Reason, Rejection};
 use crate::machine::level::Rules;
 use crate::types::ApplicationId;
 use addresses::AddressBook;
@@ -104,7 +104,5 @@ fn check_name(name: &str) -> Result<(), Rejection> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
         return Ok(());
     }
-    Err(Rejection::Invalid(format!(
-        "the name is invalid: use 1 to {NAME_BYTES_MAX} characters from a to z, digits, '-', '_' and '.'"
-    )))
+    Err(Rejection::Invalid(Reason::InvalidName(NAME_BYTES_MAX)))
 }

@@ -11,11 +11,11 @@
 //! 7. Add the entry to the rolling hash.
 
 use super::applications::ownership::Ownership;
-use super::cluster::definition::{CHANGED_MEANWHILE, DefinitionCommand};
+use super::cluster::definition::DefinitionCommand;
 use super::command::{Command, CommandExtension, Envelope};
 use super::level::COMMAND_FORMAT;
 use super::model::archive::{ArchiveLookup, ArchiveUnreadable, roll};
-use super::model::reply::{ApplyOutcome, Rejection, Reply, invalid};
+use super::model::reply::{ApplyOutcome, Reason, Rejection, Reply, invalid};
 use super::model::{Event, GAP_GRACE_MS, GAP_MS, LogPosition, OfferPayment, Step};
 use super::receiving::{FINALS_PER_ENTRY_MAX, HTLCS_PER_ENTRY_MAX};
 use super::spanning::archive_reads::recall;
@@ -209,6 +209,7 @@ impl State {
                     Ok(()) => self.execute_extended(step, &envelope.command, extension),
                     Err(rejection) => Reply::Rejected(rejection),
                 };
+            let reply = if self.rules.coded_reasons { reply } else { reply.with_sentence() };
             self.receiver(step).run_due();
             self.try_gates(step, &envelope.command);
             if let Some(id) = envelope.request_id
@@ -249,7 +250,7 @@ impl State {
             (_, Some(CommandExtension { premise: premise @ Some(_), .. }))
                 if *premise != self.premise_of(command) =>
             {
-                invalid(CHANGED_MEANWHILE)
+                invalid(Reason::ChangedMeanwhile)
             }
             (Command::AddInvoice(new), Some(CommandExtension { is_provisional: true, .. })) => {
                 self.receiving.provisional.insert(new)
@@ -300,7 +301,7 @@ impl State {
             Command::LinkDown { node, session } => self.cluster_handler(step).link_down(*node, *session),
             Command::OfferHtlcs { node, session, offers: htlcs } => {
                 if htlcs.len() > HTLCS_PER_ENTRY_MAX {
-                    return invalid(format!("more than {HTLCS_PER_ENTRY_MAX} in one entry"));
+                    return invalid(Reason::EntryTooLong(HTLCS_PER_ENTRY_MAX));
                 }
                 self.receiver(step).receive_htlcs(*node, *session, htlcs)
             }
@@ -316,7 +317,7 @@ impl State {
             }
             Command::HtlcFinals { node, finals } => {
                 if finals.len() > FINALS_PER_ENTRY_MAX {
-                    return invalid(format!("more than {FINALS_PER_ENTRY_MAX} in one entry"));
+                    return invalid(Reason::EntryTooLong(FINALS_PER_ENTRY_MAX));
                 }
                 self.receiver(step).htlc_finals(*node, finals)
             }
@@ -396,7 +397,7 @@ impl State {
                 }
                 self.cluster_handler(step).execute_definition(command)
             }
-            Command::Extended(_) => invalid("a command has two extensions"),
+            Command::Extended(_) => invalid(Reason::TwoExtensions),
         }
     }
 

@@ -147,6 +147,8 @@ rules! {
     waiting_payments: 15,
     /// The state holds the console's used tickets and ended sessions.
     spent_tokens: 15,
+    /// The reason of a rejection and the cause of a failed attempt are stored as enums, instead of sentences.
+    coded_reasons: 15,
 }
 
 impl Default for Rules {

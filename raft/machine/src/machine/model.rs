@@ -8,6 +8,7 @@ mod offer_payment;
 pub mod parts;
 pub(crate) mod payment;
 mod position;
+mod reason;
 pub mod reply;
 mod shared;
 mod step;

@@ -20,8 +20,8 @@ mod payments;
 mod reconciliation;
 
 pub use super::model::payment::{
-    Attempt, AttemptRequest, AttemptTag, BudgetLimits, Failure, FailureReason, Outcome, OutgoingPayment,
-    PaymentEnd, PaymentOrder, SendingTotals, Success,
+    Attempt, AttemptRequest, AttemptTag, BudgetLimits, Cause, Failure, FailureReason, Outcome,
+    OutgoingPayment, PaymentEnd, PaymentOrder, SendingTotals, Success,
 };
 pub use budgets::{BUDGET_NAME_BYTES_MAX, BUDGETS_MAX, Budget};
 pub use command::{DETAIL_BYTES_MAX, HTLCS_BYTES_MAX, NewPayment, ORDER_BYTES_MAX, SendingCommand};

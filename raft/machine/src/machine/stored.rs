@@ -2,6 +2,7 @@
 //!
 //! * `layout`: lists of fields, and their tagged form. `extension`: the tags of commands and of the definition.
 //! * `records`: invoices, and the records of the archive and the journals. `snapshot`: the state.
+//! * `sentences`: rejections and failures, which were stored in words.
 //!
 //! The released layouts are frozen, so new data is a field with a tag. A reader refuses an unknown even tag and skips an
 //! unknown odd one. All replicas must compute the same state, so a field that `apply` reads or writes has an even tag.
@@ -10,6 +11,7 @@
 mod extension;
 mod layout;
 mod records;
+mod sentences;
 mod snapshot;
 
 pub use layout::DecodeError;

@@ -108,7 +108,7 @@ fn an_invoice_archived_twice_is_read_from_its_latest_record_within_the_tip() {
 fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_new_record() {
     use crate::machine::sending::*;
     on_both(|archive, mut maker, settle| {
-        let failure = Failure { reason: FailureReason::NoRoute, detail: String::new() };
+        let failure = Failure::new(FailureReason::NoRoute, String::new());
         let payment = |archived_at_ms| OutgoingPayment {
             partial_msat: None,
             hash: hash(1),

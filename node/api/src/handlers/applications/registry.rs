@@ -85,7 +85,7 @@ pub(super) async fn remove(
     let id = context.application_named(name)?;
     // Below feature level 15, this is the only check.
     if let Some(why) = context.read_cluster(|state| state.removal_obstacle(id)) {
-        return Err(ApiError::Precondition(why));
+        return Err(ApiError::Precondition(why.to_string()));
     }
     commit(context, ApplicationCommand::Remove { id }, deadline).await?;
     cancel_open_invoices(context, id, deadline).await.map_err(|why| {

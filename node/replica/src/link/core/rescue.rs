@@ -8,7 +8,7 @@ use mux_raft::machine::model::{FinalState, Htlc, Verdict};
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{BlockHeight, CircuitKey, PaymentHash, PaymentSecret, Preimage};
-use muxd_front_node::rescue::{self, CloseAttempts, DUST_LIMIT, OFF_CHAIN_GRACE_MS};
+use muxd_front_node::rescue::{self, CloseAttempts, DUST_LIMIT, Danger, PendingSettle};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The pause between two proposals that report the same on-chain HTLCs.
@@ -125,29 +125,21 @@ impl LinkCore {
     }
 
     fn is_endangered(&self, htlc: &Htlc, height: BlockHeight, state: &State) -> bool {
-        let close_height = rescue::close_height(
-            htlc.incoming_expiry,
-            RescueConfig::margin(self.config.rescue_margin, state, &htlc.key),
-        );
-        let blocks_left = htlc.incoming_expiry.saturating_sub(height);
-        if htlc.verdict != Some(Verdict::Settle) || height < close_height {
+        if htlc.verdict != Some(Verdict::Settle) {
             return false;
         }
-        if htlc.final_state == FinalState::Unconfirmed && (htlc.on_chain || blocks_left == 0) {
-            // The HTLC is on chain or expired, so a force-close cannot help; a separate alarm covers it. Other
-            // UNCONFIRMED HTLCs stay endangered: their channel may still be open if the front node was removed and
-            // added again, and `ListChannels` cannot rule that out, because it omits borked channels.
-            return false;
-        }
-        if htlc.on_chain {
-            // Once the HTLC has expired, an operator can no longer help LND to claim it on chain.
-            return blocks_left > 0;
-        }
+        let margin = RescueConfig::margin(self.config.rescue_margin, state, &htlc.key);
         let is_connected = self.active_channels.as_ref().is_some_and(|all| all.contains(&htlc.key.chan_id));
         let decided_at_ms = state.receiving.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
-        // Without a quorum, log time stalls and the decision would look recent forever.
-        let is_recent = self.quorum && state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
-        rescue::is_due((close_height, htlc.incoming_expiry), height, is_connected && is_recent)
+        let settle = PendingSettle {
+            close_height: Some(rescue::close_height(htlc.incoming_expiry, margin)),
+            expiry: htlc.incoming_expiry,
+            is_on_chain: htlc.on_chain,
+            is_unconfirmed: htlc.final_state == FinalState::Unconfirmed,
+            // Without a quorum, log time stalls and the decision would look recent forever.
+            waited_ms: (is_connected && self.quorum).then(|| state.time_ms().saturating_sub(decided_at_ms)),
+        };
+        settle.danger(height) != Danger::None
     }
 
     fn log_holds_on_chain(&mut self, state: &State) {

@@ -140,7 +140,7 @@ fn a_paying_node_gets_no_path_that_starts_at_that_node() {
 fn only_the_first_failure_inside_a_path_is_blamed() {
     assert_eq!(explain_failure(&[htlc(7, 1, 10)]), None);
     let htlcs = [htlc(7, 1, 10), htlc(8, 2, 30), htlc(9, 2, 20)];
-    assert_eq!(explain_failure(&htlcs), Some(Cause::of_path(&node(9).0)));
+    assert_eq!(explain_failure(&htlcs), Some(of_path(&node(9).0)));
 }
 
 #[test]

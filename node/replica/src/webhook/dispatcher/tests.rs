@@ -341,7 +341,7 @@ fn fail_payment(consensus: &LocalConsensus, owner: ApplicationId, number: u8) ->
         fee_limit_msat: Msat(10),
         timeout_ms: 0,
     };
-    let attempt = Err(sending::Failure { reason: FailureReason::NoRoute, detail: "no route".into() });
+    let attempt = Err(sending::Failure::new(FailureReason::NoRoute, "no route"));
     let command = SendingCommand::Start { payment, follows: 0, attempt };
     assert_eq!(consensus.commit(Command::Sending(Box::new(command)), None).reply, Reply::Done);
     hex::encode([number; 32])

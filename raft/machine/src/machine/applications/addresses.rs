@@ -1,7 +1,7 @@
 //! The Lightning addresses that were added at run time. The domain comes from each replica's configuration.
 
 use super::{ApplicationHandler, Applications, check_name};
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::types::{ApplicationId, LogIndex};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ impl ApplicationHandler<'_> {
         check_name(name)?;
         let bytes: usize = [description, success_message, success_url].into_iter().map(String::len).sum();
         if bytes > ADDRESS_BYTES_MAX {
-            return Err(Rejection::Invalid(format!("the address's texts exceed {ADDRESS_BYTES_MAX} bytes")));
+            return Err(Rejection::Invalid(Reason::AddressTooLong(ADDRESS_BYTES_MAX)));
         }
         if let Some(owner) = owner {
             self.applications.active(*owner)?;
@@ -56,15 +56,12 @@ impl ApplicationHandler<'_> {
         let book = &mut self.applications.addresses;
         let former = book.served.get(name);
         if former.is_some_and(|former| former.owner != *owner) {
-            return Err(Rejection::InUse(format!("the address {name} has another owner: remove it first")));
+            return Err(Rejection::InUse(Reason::AddressTaken(name.to_owned())));
         }
         if (former.is_none() && book.served.len() >= ADDRESSES_MAX)
             || (!book.names.contains(name) && book.names.len() >= ADDRESS_NAMES_MAX)
         {
-            return Err(Rejection::LimitReached(format!(
-                "a cluster has at most {ADDRESSES_MAX} Lightning addresses, and {ADDRESS_NAMES_MAX} including removed \
-                 ones: use tags, as in shop+table5"
-            )));
+            return Err(Rejection::LimitReached(Reason::TooManyAddresses(ADDRESSES_MAX, ADDRESS_NAMES_MAX)));
         }
         book.names.insert(name.clone());
         book.served.insert(name.clone(), address.clone());

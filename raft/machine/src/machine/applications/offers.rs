@@ -7,7 +7,7 @@ pub use crate::types::OfferId;
 
 use super::Applications;
 use crate::machine::model::CopyOnWrite;
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::types::{ApplicationId, LogTimeMs, Msat, NodePubkey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -49,13 +49,13 @@ pub struct OfferRecord {
 impl OfferRecord {
     fn check(&self) -> Result<(), Rejection> {
         let why = if self.description.len() > DESCRIPTION_BYTES_MAX {
-            format!("the offer's description exceeds {DESCRIPTION_BYTES_MAX} bytes")
+            Reason::OfferDescriptionTooLong(DESCRIPTION_BYTES_MAX)
         } else if self.description.contains('\0') {
-            "the offer's description contains a NUL character: remove it".to_owned()
+            Reason::OfferDescriptionHasNul
         } else if !(1..=PATHS_MAX).contains(&self.front_nodes.len()) {
-            format!("an offer needs 1 to {PATHS_MAX} front nodes")
+            Reason::OfferPathCount(PATHS_MAX)
         } else if self.encoded.len() > ENCODED_BYTES_MAX {
-            format!("the offer exceeds {ENCODED_BYTES_MAX} bytes")
+            Reason::OfferTooLong(ENCODED_BYTES_MAX)
         } else {
             return Ok(());
         };
@@ -135,7 +135,7 @@ impl OfferBook {
         } else {
             return Ok(None);
         };
-        let why = || format!("the {holder} has reached its limit of {limit} active offers: disable some");
+        let why = || Reason::TooManyOffers(holder.to_owned(), limit);
         oldest.map(Some).ok_or_else(|| Rejection::LimitReached(why()))
     }
 
@@ -208,7 +208,7 @@ impl Applications {
             return Ok(Reply::Done);
         }
         if self.offers.numbers.contains_key(&record.id) {
-            return Err(Rejection::InUse(format!("offer {} exists already", record.id)));
+            return Err(Rejection::InUse(Reason::OfferExists(record.id)));
         }
         let number = self.offers.all().next_back().map_or(1, |last| last.number.saturating_add(1));
         self.offers.make_room(record.owner, now_ms)?;
@@ -221,7 +221,7 @@ impl Applications {
     }
 
     pub(crate) fn set_offer_disabled(&mut self, id: &OfferId, disabled: bool) -> Result<Reply, Rejection> {
-        let offer = self.offers.get(id).ok_or_else(|| Rejection::Invalid(format!("no offer {id}")))?;
+        let offer = self.offers.get(id).ok_or(Rejection::Invalid(Reason::UnknownOffer(*id)))?;
         if offer.is_disabled == disabled {
             return Ok(Reply::Done);
         }

@@ -1,7 +1,7 @@
 //! The applications and their settings.
 
 use super::{ApplicationHandler, Applications, check_name};
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::types::{ApplicationId, LogTimeMs};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,13 +61,13 @@ impl ApplicationHandler<'_> {
             if other.id == id && other.name == name {
                 return Ok(Reply::Done);
             }
-            return Err(Rejection::InUse(format!("application {} exists with id {}", other.name, other.id)));
+            return Err(Rejection::InUse(Reason::ApplicationExists(other.name.to_owned(), other.id)));
         }
         if self.applications.root_keys.contains_key(&id.budget_key()) {
-            return Err(Rejection::InUse(format!("id {id} conflicts with a root key: use another id")));
+            return Err(Rejection::InUse(Reason::IdIsRootKey(id)));
         }
         if !all.contains_key(&id) && all.len() >= APPLICATIONS_MAX {
-            let why = format!("there are {APPLICATIONS_MAX} applications already, including removed ones");
+            let why = Reason::TooManyApplications(APPLICATIONS_MAX);
             return Err(Rejection::LimitReached(why));
         }
         let created_at_ms = all.get(&id).map_or(self.now.time_ms, |removed| removed.created_at_ms);

@@ -2,7 +2,7 @@
 
 use super::{ApplicationHandler, Applications, NAME_BYTES_MAX};
 use crate::machine::level::{Rules, SINCE};
-use crate::machine::model::reply::{Rejection, Reply, invalid};
+use crate::machine::model::reply::{Reason, Rejection, Reply, invalid};
 use crate::types::{ApplicationId, LogTimeMs};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,11 +102,11 @@ impl Applications {
     pub(crate) fn set_root_key(&mut self, id: u64, revoked: bool) -> Reply {
         let keys = &mut self.root_keys;
         if !keys.contains_key(&id) && keys.len() >= ROOT_KEYS_MAX {
-            return invalid(format!("there are {ROOT_KEYS_MAX} root key ids already: use one of them"));
+            return invalid(Reason::TooManyRootKeys(ROOT_KEYS_MAX));
         }
         let key = keys.entry(id).or_default();
         if key.revoked && !revoked {
-            return invalid(format!("root key {id} was revoked: use another id"));
+            return invalid(Reason::RootKeyRevoked(id));
         }
         key.revoked = revoked;
         Reply::Done
@@ -116,9 +116,7 @@ impl Applications {
     pub(crate) fn check_unreserved(&self, rules: &Rules, id: u64) -> Result<(), Rejection> {
         let is_reserved = rules.applications && !self.root_keys.contains_key(&id);
         match ApplicationId::of_budget_key(id) {
-            Some(owner) if is_reserved => Err(Rejection::Invalid(format!(
-                "root key {id} is reserved for the budget of application {owner}: change the application instead"
-            ))),
+            Some(owner) if is_reserved => Err(Rejection::Invalid(Reason::RootKeyReserved(id, owner))),
             _ => Ok(()),
         }
     }
@@ -148,14 +146,12 @@ impl ApplicationHandler<'_> {
 
     fn check_root_key(&self, key: &NewRootKey, is_new: bool) -> Result<(), Rejection> {
         if key.name.len() > NAME_BYTES_MAX || !fits(key.permissions.iter()) {
-            return Err(Rejection::Invalid(format!(
-                "a root key's name has at most {NAME_BYTES_MAX} bytes, and its permissions {PERMISSION_BYTES_MAX}"
-            )));
+            return Err(Rejection::Invalid(Reason::RootKeyTooLong(NAME_BYTES_MAX, PERMISSION_BYTES_MAX)));
         }
         self.applications.check_unreserved(&Rules::at(SINCE.applications), key.id)?;
         let known_owner = self.applications.key_notes.get(&key.id).and_then(|note| note.application);
         if !is_new && known_owner != key.application {
-            return Err(Rejection::InUse(format!("root key {} is in use: use another id", key.id)));
+            return Err(Rejection::InUse(Reason::RootKeyInUse(key.id)));
         }
         let Some(owner) = key.application else { return Ok(()) };
         self.applications.active(owner)?;
@@ -163,9 +159,7 @@ impl ApplicationHandler<'_> {
             && !key.revoke_others
             && self.applications.keys_of(owner).count() >= KEYS_PER_APPLICATION_MAX
         {
-            return Err(Rejection::LimitReached(format!(
-                "the application has had {KEYS_PER_APPLICATION_MAX} root keys: use one of them, or replace all"
-            )));
+            return Err(Rejection::LimitReached(Reason::TooManyOwnKeys(KEYS_PER_APPLICATION_MAX)));
         }
         Ok(())
     }

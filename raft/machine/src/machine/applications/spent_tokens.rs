@@ -1,7 +1,7 @@
 //! The console's login tickets that were used, and its sessions that were ended. Requires feature level 15.
 
 use super::Applications;
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::types::LogTimeMs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,11 +30,11 @@ impl SpentTokens {
         let own = self.0.entry(token.owner).or_default();
         own.retain(|_, until_ms| *until_ms > time_ms);
         if own.contains_key(&token.id) {
-            return Err(Rejection::InUse("the token was used already".into()));
+            return Err(Rejection::InUse(Reason::TokenSpent));
         }
         if own.len() >= SPENT_TOKENS_MAX {
-            let why = "too many logins have ended recently: log in with a macaroon, and revoke it to end its sessions";
-            return Err(Rejection::LimitReached(why.into()));
+            let why = Reason::TooManySpentTokens;
+            return Err(Rejection::LimitReached(why));
         }
         own.insert(token.id, time_ms.saturating_add(token.keep_ms));
         Ok(Reply::Done)

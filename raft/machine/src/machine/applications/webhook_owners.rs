@@ -3,7 +3,7 @@
 use super::delivery_cursor::DeliveryCursor;
 use super::webhooks::{DeadLetter, DeliveryNote};
 use super::{ApplicationHandler, Applications};
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::types::ApplicationId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -66,7 +66,7 @@ impl ApplicationHandler<'_> {
         if let Some(owner) = new.owner {
             self.applications.active(owner)?;
             if self.applications.webhooks_of(owner).len() >= WEBHOOKS_PER_APPLICATION_MAX {
-                let why = format!("the application has {WEBHOOKS_PER_APPLICATION_MAX} webhooks: remove one");
+                let why = Reason::TooManyOwnWebhooks(WEBHOOKS_PER_APPLICATION_MAX);
                 return Err(Rejection::LimitReached(why));
             }
         }

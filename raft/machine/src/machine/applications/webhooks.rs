@@ -4,7 +4,7 @@
 use super::delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
 use super::{ApplicationHandler, Applications};
 use crate::machine::level::Rules;
-use crate::machine::model::reply::{Rejection, Reply, invalid};
+use crate::machine::model::reply::{Reason, Rejection, Reply, invalid};
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -74,15 +74,13 @@ impl<'a> DeliveryNote<'a> {
         if dead.len() > DEAD_LETTERS_PER_ENTRY_MAX
             || dead.iter().any(|letter| letter.error.len() > WEBHOOK_TEXT_BYTES_MAX)
         {
-            return Err(Rejection::Invalid(format!(
-                "an entry has at most {DEAD_LETTERS_PER_ENTRY_MAX} dead letters, each with at most \
-                 {WEBHOOK_TEXT_BYTES_MAX} bytes of text"
+            return Err(Rejection::Invalid(Reason::DeadLettersTooLong(
+                DEAD_LETTERS_PER_ENTRY_MAX,
+                WEBHOOK_TEXT_BYTES_MAX,
             )));
         }
         if told.open.len() > OPEN_EVENTS_MAX {
-            return Err(Rejection::Invalid(format!(
-                "an entry names at most {OPEN_EVENTS_MAX} events that are not delivered"
-            )));
+            return Err(Rejection::Invalid(Reason::TooManyOpenEvents(OPEN_EVENTS_MAX)));
         }
         Ok(Self {
             keeps_all: rules.kept_dead_letters,
@@ -125,10 +123,10 @@ impl ApplicationHandler<'_> {
         active: bool,
     ) -> Reply {
         if url.is_empty() || url.len() > WEBHOOK_URL_BYTES_MAX {
-            return invalid(format!("a webhook's URL has from 1 to {WEBHOOK_URL_BYTES_MAX} bytes"));
+            return invalid(Reason::WebhookUrlLength(WEBHOOK_URL_BYTES_MAX));
         }
         if description.len() > WEBHOOK_TEXT_BYTES_MAX {
-            return invalid(format!("a webhook's description has at most {WEBHOOK_TEXT_BYTES_MAX} bytes"));
+            return invalid(Reason::WebhookDescriptionTooLong(WEBHOOK_TEXT_BYTES_MAX));
         }
         let (created_at_ms, told) = (self.now.time_ms, DeliveryCursor::all_until(self.last_event));
         if let Some(id) = id {
@@ -141,7 +139,7 @@ impl ApplicationHandler<'_> {
             return Reply::Webhook { id };
         }
         if self.applications.webhooks.all.len() >= WEBHOOKS_MAX {
-            return invalid(format!("there are {WEBHOOKS_MAX} webhooks already"));
+            return invalid(Reason::TooManyWebhooks(WEBHOOKS_MAX));
         }
         self.applications.webhooks.last_id = self.applications.webhooks.last_id.saturating_add(1);
         let id = self.applications.webhooks.last_id;

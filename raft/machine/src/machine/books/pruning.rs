@@ -11,7 +11,7 @@ use super::{ArchiveHandler, Books};
 use crate::machine::cluster::NodeView;
 use crate::machine::model::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice};
 use crate::machine::model::payment::{Outcome, OutgoingPayment, PaymentEnd};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{Invoice, InvoiceKind, InvoiceState, PendingRecord};
 use crate::machine::receiving::index::TOMBSTONE_SLACK_MS;
 use crate::types::LogTimeMs;
@@ -68,7 +68,7 @@ enum Disposal {
 impl ArchiveHandler<'_> {
     pub(crate) fn set_retention(&mut self, keep_finished_ms: Option<LogTimeMs>) -> Reply {
         if keep_finished_ms.is_some_and(|keep_ms| keep_ms < KEEP_FINISHED_MIN_MS) {
-            return invalid("finished invoices must be kept for an hour at least");
+            return invalid(Reason::RetentionTooShort);
         }
         self.books.keep_finished_ms = keep_finished_ms;
         Reply::Done

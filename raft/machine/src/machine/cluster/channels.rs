@@ -9,7 +9,7 @@
 
 use super::links::unknown;
 use super::{Cluster, ClusterHandler};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::types::{BlockHeight, NodePubkey};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,7 @@ impl ClusterHandler<'_> {
             return unknown(node);
         }
         if chan_ids.len() > CHANNELS_PER_ENTRY_MAX {
-            return invalid(format!("an entry can verify at most {CHANNELS_PER_ENTRY_MAX} channels"));
+            return invalid(Reason::TooManyChannels(CHANNELS_PER_ENTRY_MAX));
         }
         if let Some(verified) = self.cluster.holds.channels.get_mut(&node) {
             verified.later.extend(chan_ids);
@@ -71,7 +71,7 @@ impl ClusterHandler<'_> {
             return unknown(node);
         }
         if slots.len() > SLOTS_PER_ENTRY_MAX {
-            return invalid(format!("an entry can set the slots of at most {SLOTS_PER_ENTRY_MAX} channels"));
+            return invalid(Reason::TooManySlots(SLOTS_PER_ENTRY_MAX));
         }
         for (chan_id, count) in slots {
             if *count < CHANNEL_SLOTS_MAX {

@@ -7,7 +7,7 @@ use super::credential_key::KeyPhase;
 use super::links::unknown;
 use super::{Cluster, ClusterHandler};
 use crate::machine::level::SINCE;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{FrontNodeAccess, FrontNodeMode, FrontNodePolicy};
 use crate::types::{NodePubkey, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -21,8 +21,6 @@ pub const NETWORKS_MAX: usize = 64;
 
 /// The maximum length of a network, a fingerprint or a marker, in bytes. Keeps an entry below the log store's 7 KB limit.
 const TEXT_BYTES_MAX: usize = 80;
-
-pub(crate) const CHANGED_MEANWHILE: &str = "another call changed this setting at the same time: try again";
 
 /// A message authentication code.
 pub type Mac = [u8; 32];
@@ -241,7 +239,7 @@ impl Cluster {
 impl ClusterHandler<'_> {
     pub(crate) fn execute_definition(&mut self, command: &DefinitionCommand) -> Reply {
         if command.is_too_long() {
-            return invalid("a value is too long for one entry");
+            return invalid(Reason::ValueTooLong);
         }
         match command {
             DefinitionCommand::SetDomain(domain) => domain.clone_into(&mut self.cluster.definition.domain),
@@ -253,13 +251,13 @@ impl ClusterHandler<'_> {
             }
             DefinitionCommand::SetWebhookNetworks { networks, replaces } => {
                 if self.cluster.definition.webhook_networks.as_ref().map(|former| former.mac) != *replaces {
-                    return invalid(CHANGED_MEANWHILE);
+                    return invalid(Reason::ChangedMeanwhile);
                 }
                 self.cluster.definition.webhook_networks = Some(networks.clone());
             }
             DefinitionCommand::SetCredentialKey(phase) => {
                 if !self.cluster.advance_credential_key(*phase) {
-                    return invalid("the cluster has another credential key");
+                    return invalid(Reason::OtherCredentialKey);
                 }
             }
             DefinitionCommand::SetLeft { node, has_left } => {
@@ -280,7 +278,7 @@ impl ClusterHandler<'_> {
             DefinitionCommand::SetTerms { node, terms, replaces } => {
                 match self.cluster.definition.joins.get_mut(node) {
                     None => return unknown(*node),
-                    Some(former) if former.mac != *replaces => return invalid(CHANGED_MEANWHILE),
+                    Some(former) if former.mac != *replaces => return invalid(Reason::ChangedMeanwhile),
                     Some(former) => former.clone_from(terms),
                 }
                 if self.cluster.front_node(node).is_none() {
@@ -300,7 +298,7 @@ impl ClusterHandler<'_> {
         let is_skipped = *is_initial && (is_applied || is_removed);
         if !is_skipped {
             if self.cluster.definition.mac_of(node) != *replaces {
-                return invalid(CHANGED_MEANWHILE);
+                return invalid(Reason::ChangedMeanwhile);
             }
             let reply = self.put_front_node_access(*node, alias, *policy, access);
             if reply != Reply::Done {
@@ -323,9 +321,7 @@ impl ClusterHandler<'_> {
         access: &FrontNodeAccess,
     ) -> Reply {
         if self.cluster.definition.paying_terms(&node).is_some() {
-            return invalid(format!(
-                "front node {node} is set up for sending: change it with `muxcli front-node join`"
-            ));
+            return invalid(Reason::NodePays(node));
         }
         let stays_unchecked = self.cluster.has_unchecked_path(&node, access);
         let reply = self.put_front_node_access(node, alias, policy, access);

@@ -4,7 +4,7 @@
 //! can be added again. It then joins as a new replica, because the removed replica's data can no longer be used.
 
 use super::members::Members;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl Members {
 
     pub(crate) fn want_replicas(&mut self, names: &BTreeMap<ReplicaId, String>) -> Reply {
         if names.is_empty() || names.len() > NAMES_MAX {
-            return invalid(format!("from 1 to {NAMES_MAX} names are possible"));
+            return invalid(Reason::NameCount(NAMES_MAX));
         }
         self.wanted.clone_from(names);
         Reply::Done

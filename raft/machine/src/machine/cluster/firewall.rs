@@ -3,7 +3,7 @@
 //! The state machine only stores the rules, as named byte strings. A new kind of rule therefore needs no new level.
 
 use super::Cluster;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::types::LogIndex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,15 +44,13 @@ pub(crate) struct FirewallRules {
 impl FirewallRules {
     pub(crate) fn change_firewall(&mut self, log_index: LogIndex, changes: &[FirewallChange]) -> Reply {
         if !FirewallChange::fit_in_one_entry(changes) {
-            return invalid("too many firewall changes in one request: split it");
+            return invalid(Reason::FirewallChangeTooLong);
         }
         let rules = &mut self.rules;
         let is_new = |change: &&FirewallChange| change.value.is_some() && !rules.contains_key(&change.name);
         let added: BTreeSet<_> = changes.iter().filter(is_new).map(|change| &change.name).collect();
         if rules.len().saturating_add(added.len()) > FIREWALL_RULES_MAX {
-            return invalid(format!(
-                "the firewall can have at most {FIREWALL_RULES_MAX} rules: remove some first"
-            ));
+            return invalid(Reason::TooManyFirewallRules(FIREWALL_RULES_MAX));
         }
         for FirewallChange { name, value } in changes {
             match value {

@@ -7,7 +7,7 @@
 
 use super::links::unknown;
 use super::{Cluster, ClusterHandler};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{FrontNode, FrontNodeAccess, FrontNodeMode, FrontNodePolicy};
 use crate::types::NodePubkey;
 
@@ -23,7 +23,7 @@ impl ClusterHandler<'_> {
             return invalid(why);
         }
         if self.cluster.front_nodes().any(|other| other.alias == alias && other.node != node) {
-            return invalid(format!("another front node is called {alias:?}"));
+            return invalid(Reason::AliasTaken(alias.to_owned()));
         }
         let reply = self.register_front_node(node, alias, policy);
         if reply == Reply::Done {
@@ -47,7 +47,7 @@ impl ClusterHandler<'_> {
     }
 }
 
-fn unusable(access: &FrontNodeAccess) -> Option<&'static str> {
+fn unusable(access: &FrontNodeAccess) -> Option<Reason> {
     let endpoints = access
         .endpoints
         .iter()
@@ -55,16 +55,15 @@ fn unusable(access: &FrontNodeAccess) -> Option<&'static str> {
     let bytes =
         endpoints.fold(access.macaroon.len().saturating_add(access.zone.len()), usize::saturating_add);
     if access.endpoints.is_empty() {
-        return Some("a front node needs an endpoint");
+        return Some(Reason::NoEndpoint);
     }
     if access.endpoints.iter().any(|endpoint| endpoint.address.is_empty() || endpoint.tls_cert.is_empty()) {
-        return Some("an endpoint needs an address and a certificate");
+        return Some(Reason::EndpointIncomplete);
     }
     if access.macaroon.is_empty() {
-        return Some("a front node needs a macaroon's path");
+        return Some(Reason::NoMacaroonPath);
     }
-    (bytes > ACCESS_BYTES_MAX)
-        .then_some("addresses and certificates together are too long for one entry (6000 bytes)")
+    (bytes > ACCESS_BYTES_MAX).then_some(Reason::AccessTooLong)
 }
 
 /// The maximum size of a [`FrontNodeAccess`] in bytes. Keeps an entry below the log store's 7 KB

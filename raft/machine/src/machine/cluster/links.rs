@@ -5,7 +5,7 @@
 //! sessions unconfirmed without modifying them, because `confirmed_term` is compared with the term of the last entry.
 
 use super::{ClusterHandler, NodeView};
-use crate::machine::model::reply::{Rejection, Reply, invalid};
+use crate::machine::model::reply::{Reason, Rejection, Reply, invalid};
 use crate::machine::model::{
     FrontNode, FrontNodeMode, FrontNodePolicy, INTERRUPTION_MS, RequestId, SESSION_FRESH_MS, Session, Tip,
 };
@@ -20,7 +20,7 @@ impl ClusterHandler<'_> {
     /// Adds or updates a front node from the leader's configuration. Rejects a node that an operator removed.
     pub(crate) fn put_front_node(&mut self, node: NodePubkey, alias: &str, policy: FrontNodePolicy) -> Reply {
         if self.cluster.front_node_mode(&node) == FrontNodeMode::Removed {
-            return invalid(format!("front node {node} was removed"));
+            return invalid(Reason::NodeRemoved(node));
         }
         self.register_front_node(node, alias, policy)
     }
@@ -34,7 +34,7 @@ impl ClusterHandler<'_> {
         let others = self.cluster.front_nodes.values().filter(|front| front.node != node);
         for front in others {
             if front.policy_of(policy.scid).is_some() {
-                return invalid(format!("virtual scid {} belongs to front node {}", policy.scid, front.node));
+                return invalid(Reason::ScidTaken(policy.scid, front.node));
             }
         }
         self.step.nodes.insert(node);
@@ -43,7 +43,7 @@ impl ClusterHandler<'_> {
             return Reply::Done;
         };
         if front.policy_of(policy.scid).is_some_and(|known| *known != policy) {
-            return invalid(format!("virtual scid {} stands for another policy for ever", policy.scid));
+            return invalid(Reason::ScidHasPolicy(policy.scid));
         }
         alias.clone_into(&mut front.alias);
         if front.policy != policy {

@@ -5,7 +5,7 @@
 //! it.
 
 use super::stores::ReplicaStoreRegistry;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::types::{ReplicaId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,14 +92,10 @@ impl Members {
             return Reply::Done;
         }
         if held != former || replica < self.unused_replica_id() {
-            return invalid(format!(
-                "the seat of replica {seat} is not what it was: replica {holder} has it"
-            ));
+            return invalid(Reason::SlotChanged(seat, holder));
         }
         if self.retired.contains(&holder) && !self.is_open(seat) {
-            return invalid(format!(
-                "replica {holder} was removed, and nobody wants another one in its place"
-            ));
+            return invalid(Reason::SlotNotDesired(holder));
         }
         self.retired.insert(holder);
         self.taken.insert(replica, seat);

@@ -6,7 +6,7 @@
 
 use super::members::Members;
 use crate::machine::model::LogPosition;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::types::{ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ impl Members {
         if enrolled == store {
             return Reply::Done;
         }
-        invalid(format!("replica {replica} has store {}, not {}", enrolled.short(), store.short()))
+        invalid(Reason::OtherStore(replica, enrolled.short(), store.short()))
     }
 
     /// Records the acknowledged log positions. A position never moves backwards.

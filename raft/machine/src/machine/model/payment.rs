@@ -120,13 +120,55 @@ pub enum FailureReason {
     CanceledByCaller,
 }
 
+/// Why an attempt failed, in the detail that decides about the next one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// No request reached the node.
+    Unreachable,
+    /// The proxy process was stopping.
+    ProxyStops,
+    /// The request expired, or was refused, while the node did not answer.
+    TooSlow,
+    /// The attempt waited for HTLC slots, and sent nothing.
+    Waited,
+    /// The attempt waited for a disabled node, and sent nothing.
+    Disabled,
+    /// LND found no route with the HTLC slots that the attempt had.
+    Restricted,
+    /// The attempt only tracked another client's payment.
+    OtherClient,
+    /// A blinded path failed, whose key begins with these bytes.
+    Path(u64),
+    /// An HTLC failed on its route.
+    Hop,
+    /// LND tried no route. [`Self::CallerFee`] and [`Self::BudgetFee`] also say whose fee limit applied.
+    NoRoute,
+    /// No route was within the caller's fee limit.
+    CallerFee,
+    /// No route was within the budget's fee limit.
+    BudgetFee,
+    /// The proxy's cap refused the payment.
+    Cap,
+    /// The reason says it all.
+    Other(FailureReason),
+}
+
 /// A failure with its explanation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The kind of failure.
     pub reason: FailureReason,
     /// A sentence for operators, at most [`DETAIL_BYTES_MAX`](crate::machine::sending::DETAIL_BYTES_MAX) bytes.
     pub detail: String,
+    /// The cause, if the proposer knew one and the feature level stores it. Read it with [`Self::cause`].
+    pub cause: Option<Cause>,
+}
+
+impl Failure {
+    /// Creates a failure that has no more detailed cause than its reason.
+    pub fn new(reason: FailureReason, detail: impl Into<String>) -> Self {
+        Self { reason, detail: detail.into(), cause: None }
+    }
 }
 
 /// The proof and cost of a payment.

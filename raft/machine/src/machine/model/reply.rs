@@ -1,5 +1,7 @@
 //! The results of applying a Raft log entry.
 
+pub use super::reason::Reason;
+
 use super::archive::NewRecord;
 use super::event::Event;
 use super::{InvoiceState, Verdict};
@@ -76,7 +78,7 @@ pub enum Rejection {
     WrongState(InvoiceState),
     /// The preimage is wrong, missing or not expected for this kind of invoice.
     #[error("{0}")]
-    WrongPreimage(String),
+    WrongPreimage(Reason),
     /// No such front node.
     #[error("unknown front node {0}")]
     UnknownFrontNode(NodePubkey),
@@ -85,13 +87,13 @@ pub enum Rejection {
     NotAssigned,
     /// The HTLC is unknown, or an operator may not resolve it.
     #[error("HTLC {0} {1}")]
-    Htlc(CircuitKey, String),
+    Htlc(CircuitKey, Reason),
     /// The command refers to an interceptor session that has ended or was replaced.
     #[error("stale session")]
     StaleSession,
     /// The command's arguments are invalid.
     #[error("{0}")]
-    Invalid(String),
+    Invalid(Reason),
     /// No such webhook. Used from feature level 6 on.
     #[error("no webhook {0}")]
     UnknownWebhook(u64),
@@ -103,14 +105,14 @@ pub enum Rejection {
     UnknownAddress(String),
     /// The name or id is taken. Used from feature level 12 on.
     #[error("{0}")]
-    InUse(String),
+    InUse(Reason),
     /// A limit leaves no room. The request id stays unused, so a retry can succeed. Used from feature level 12 on.
     #[error("{0}")]
-    LimitReached(String),
+    LimitReached(Reason),
 }
 
-pub(crate) fn invalid(why: impl Into<String>) -> Reply {
-    Reply::Rejected(Rejection::Invalid(why.into()))
+pub(crate) fn invalid(why: Reason) -> Reply {
+    Reply::Rejected(Rejection::Invalid(why))
 }
 
 /// The outcome of applying one Raft log entry: the reply, and a summary of what changed. Tasks that are notified of

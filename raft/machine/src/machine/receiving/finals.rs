@@ -7,7 +7,7 @@
 use super::ReceivingHandler;
 use super::command::{FinalOutcome, HtlcFinal};
 use crate::invariants::precondition;
-use crate::machine::model::reply::{Alarm, Rejection, Reply};
+use crate::machine::model::reply::{Alarm, Reason, Rejection, Reply};
 use crate::machine::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, Msat, NodePubkey, PaymentHash};
@@ -199,17 +199,17 @@ impl ReceivingHandler<'_> {
 
     /// Applies an operator's resolution to an HTLC whose outcome LND cannot report.
     pub(crate) fn resolve_htlc(&mut self, key: CircuitKey, settled: bool) -> Reply {
-        let rejected = |why: &str| Reply::Rejected(Rejection::Htlc(key, why.to_owned()));
+        let rejected = |why| Reply::Rejected(Rejection::Htlc(key, why));
         let state = if settled { FinalState::OperatorSettled } else { FinalState::OperatorLost };
-        let Some(htlc) = self.known_htlc(&key) else { return rejected("is not known") };
+        let Some(htlc) = self.known_htlc(&key) else { return rejected(Reason::HtlcUnknown) };
         if htlc.final_state == state {
             return Reply::Done;
         }
         if htlc.final_state.is_final() {
-            return rejected("is final");
+            return rejected(Reason::HtlcFinal);
         }
         if !self.needs_operator(htlc) {
-            return rejected("may still be reported on by LND");
+            return rejected(Reason::HtlcMayBeReported);
         }
         match htlc.verdict {
             Some(Verdict::Settle) => self.finish_htlc(key, state),

@@ -209,8 +209,8 @@ impl ReceivingHandler<'_> {
         let (hash, admission) = (proposed.hash, self.admission(&key, proposed));
         if admission == Admission::Wait || self.is_protected(&hash) || self.awaits_hold_parts(&hash) {
             let detail =
-                "the restored cluster does not know yet whether the invoice is paid: try again later".into();
-            return Err(Failure { reason: FailureReason::NoRoute, detail });
+                "the restored cluster does not know yet whether the invoice is paid: try again later";
+            return Err(Failure::new(FailureReason::NoRoute, detail));
         }
         if admission != Admission::Regular || self.is_for_removed(proposed) {
             return Err(refused());

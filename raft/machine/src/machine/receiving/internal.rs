@@ -124,7 +124,7 @@ impl InternalPayments {
 
 /// As over a route, the payer does not learn why.
 pub(crate) fn refused() -> Failure {
-    Failure { reason: FailureReason::IncorrectDetails, detail: "the receiver refused the payment".into() }
+    Failure::new(FailureReason::IncorrectDetails, "the receiver refused the payment")
 }
 
 impl Receiving {

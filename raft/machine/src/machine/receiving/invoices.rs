@@ -7,7 +7,7 @@ use super::command::{CancelScope, NewInvoice, ProposedHtlc};
 use super::sets::SetFailure;
 use super::{ReceivingHandler, SetView};
 use crate::machine::applications::Application;
-use crate::machine::model::reply::{Rejection, Reply, invalid};
+use crate::machine::model::reply::{Reason, Rejection, Reply, invalid};
 use crate::machine::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
 use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, PaymentHash, PaymentSecret, Preimage, Scope, SetId};
@@ -23,13 +23,13 @@ impl ReceivingHandler<'_> {
             return Reply::Rejected(Rejection::InvoiceExists(new.hash));
         }
         if new.terms.kind == InvoiceKind::Stateless {
-            return invalid("a stateless invoice is not stored");
+            return invalid(Reason::StatelessNotStored);
         }
         if preimage.is_some() && new.terms.kind != InvoiceKind::Hold {
-            return invalid("this invoice has a preimage of its own");
+            return invalid(Reason::HasOwnPreimage);
         }
         if self.now.time_ms >= new.terms.expires_at_ms {
-            return invalid("the invoice is expired already");
+            return invalid(Reason::AlreadyExpired);
         }
         if let Err(rejection) = self.check_owner(new, 1) {
             return Reply::Rejected(rejection);
@@ -154,9 +154,7 @@ impl ReceivingHandler<'_> {
             return Reply::Rejected(Rejection::WrongState(state));
         }
         if self.receiving.deleted.len() >= DELETED_MAX {
-            return invalid(format!(
-                "{DELETED_MAX} invoices are deleted already: set keep_finished_ms, which forgets all that have ended"
-            ));
+            return invalid(Reason::TooManyDeleted(DELETED_MAX));
         }
         if self.receiving.deleted.insert(hash) && self.rules.shares {
             self.applications.shares.count_deleted(owner, 1);
@@ -168,9 +166,7 @@ impl ReceivingHandler<'_> {
 /// Checks the operator's limit for an application that has `open` stored invoices.
 pub(crate) fn check_open_limit(owner: &Application, open: u64) -> Result<(), Rejection> {
     match owner.settings.open_invoices_max {
-        Some(most) if open >= most => Err(Rejection::LimitReached(format!(
-            "the application has reached its limit of {most} open invoices: cancel some, or let them expire"
-        ))),
+        Some(most) if open >= most => Err(Rejection::LimitReached(Reason::TooManyOpenInvoices(most))),
         _ => Ok(()),
     }
 }
@@ -183,9 +179,7 @@ pub(crate) fn cancel_without_effect(
     invoice: Option<&Invoice>,
 ) -> Option<Reply> {
     if sets.receiving.index.sets.contains(&hash) && sets.awaits_ends(&hash) {
-        return Some(invalid(
-            "HTLCs are in doubt after a restoration: cancel when LND has said how they ended",
-        ));
+        return Some(invalid(Reason::CancelInDoubt));
     }
     let rejection = match (scope, invoice) {
         (CancelScope::Unseen { terms, .. }, None) if terms.kind == InvoiceKind::Stateless => {

@@ -3,7 +3,7 @@
 use super::ReceivingHandler;
 use super::command::{HTLCS_PER_ENTRY_MAX, ProposedHtlc};
 use crate::machine::model::parts::{CustomRecords, FAILED_PARTS_MAX, Part, RECORD_BYTES_PER_ENTRY_MAX};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{DetailsCause, FailReason, Htlc, Invoice, InvoiceKind, OfferPayment};
 use crate::types::{CircuitKey, Msat, NodePubkey, SessionId};
 
@@ -59,7 +59,7 @@ impl ReceivingHandler<'_> {
             || records.len() != htlcs.len()
             || size > RECORD_BYTES_PER_ENTRY_MAX
         {
-            return invalid("too many HTLCs or custom records in one entry");
+            return invalid(Reason::HtlcsTooLong);
         }
         let reply = self.receive_htlcs(node, session, htlcs);
         for ((htlc, records), payment) in

@@ -4,7 +4,7 @@
 //! dropped when it expires or when newer ones need its place, and is then unknown and cannot be paid.
 
 use super::command::{NewInvoice, ProposedHtlc};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{CopyOnWrite, InvoiceKind};
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ impl ProvisionalInvoices {
     /// Refusing new invoices instead would let one flood block every payer until its invoices have expired.
     pub(crate) fn insert(&mut self, new: &NewInvoice) -> Reply {
         if new.terms.kind != InvoiceKind::Stored {
-            return invalid("only a stored invoice can be provisional");
+            return invalid(Reason::NotStored);
         }
         self.0.insert((new.terms.expires_at_ms, new.hash), CopyOnWrite::new(new.clone()));
         if self.0.len() > PROVISIONAL_INVOICES_MAX {

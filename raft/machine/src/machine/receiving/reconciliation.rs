@@ -3,7 +3,7 @@
 use super::command::{FinalOutcome, ProposedHtlc};
 use super::sets::SetFailure;
 use super::{ReceivingHandler, SetView};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{
     DetailsCause, EventKind, FinalState, GAP_GRACE_MS, Htlc, HtlcSet, Invoice, InvoiceState, Verdict,
 };
@@ -264,7 +264,7 @@ impl ReceivingHandler<'_> {
             if awaited_fenced {
                 return Reply::Done;
             }
-            return invalid("no HTLC is in doubt, and every node was heard from");
+            return invalid(Reason::NothingInDoubt);
         };
         restored.given_up = std::mem::take(&mut restored.in_doubt);
         restored.unheard.clear();

@@ -2,7 +2,7 @@
 
 use super::ReceivingHandler;
 use crate::invariants::precondition;
-use crate::machine::model::reply::{Rejection, Reply, SettleReply};
+use crate::machine::model::reply::{Reason, Rejection, Reply, SettleReply};
 use crate::machine::model::{EventKind, Invoice, InvoiceKind, InvoiceState, Verdict};
 use crate::mutant::{Mutant, planted};
 use crate::types::{NodePubkey, PaymentHash, Preimage, SetId};
@@ -137,16 +137,16 @@ pub(crate) fn settle_without_effect(
 
 /// Returns why the settle request is invalid, regardless of the settlement preconditions.
 fn refusal(invoice: &Invoice, set_id: Option<SetId>, preimage: Option<&Preimage>) -> Option<Rejection> {
-    let wrong_preimage = |why: &str| Some(Rejection::WrongPreimage(why.to_owned()));
+    let wrong_preimage = |why| Some(Rejection::WrongPreimage(why));
     match (invoice.terms.kind, preimage) {
         (InvoiceKind::Hold, None) if invoice.preimage.is_some() => {}
-        (InvoiceKind::Hold, None) => return wrong_preimage("a hold invoice is settled with its preimage"),
+        (InvoiceKind::Hold, None) => return wrong_preimage(Reason::PreimageMissing),
         (InvoiceKind::Hold, Some(preimage)) if preimage.payment_hash() != invoice.hash => {
-            return wrong_preimage("the preimage does not belong to the payment hash");
+            return wrong_preimage(Reason::PreimageOfOtherHash);
         }
         (InvoiceKind::Hold, Some(_)) => {}
         (InvoiceKind::Stored | InvoiceKind::Stateless, Some(_)) => {
-            return wrong_preimage("only hold invoices are settled with a preimage");
+            return wrong_preimage(Reason::PreimageUnexpected);
         }
         (InvoiceKind::Stored | InvoiceKind::Stateless, None) => {}
     }

@@ -6,7 +6,7 @@
 use super::{Sending, SendingHandler};
 use crate::machine::applications::Applications;
 use crate::machine::model::payment::{BudgetLimits, Failure, FailureReason};
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, Msat};
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ impl Sending {
         amount: Msat,
         fee_limit: Msat,
     ) -> Result<Msat, Failure> {
-        let refuse = |detail| Err(Failure { reason: FailureReason::OverBudget, detail });
+        let refuse = |detail| Err(Failure::new(FailureReason::OverBudget, detail));
         let Some(budget) = self.active_budget(applications, root_key) else {
             return refuse(format!("root key {root_key} has no budget"));
         };
@@ -98,20 +98,20 @@ impl Sending {
     ) -> Result<(), Rejection> {
         let invalid = |why| Err(Rejection::Invalid(why));
         if name.is_empty() || name.len() > BUDGET_NAME_BYTES_MAX {
-            return invalid(format!("a budget needs a name of 1 to {BUDGET_NAME_BYTES_MAX} bytes"));
+            return invalid(Reason::BudgetNameLength(BUDGET_NAME_BYTES_MAX));
         }
         let mut others = self.budgets.keys().filter(|id| **id != root_key);
         if others.any(|id| self.active_budget(applications, *id).is_some_and(|budget| budget.name == name)) {
-            return invalid(format!("another budget is called {name:?}: choose another name"));
+            return invalid(Reason::BudgetNameTaken(name.to_owned()));
         }
         if self.budgets.contains_key(&root_key) {
             return Ok(());
         }
         if root_key == 0 || applications.root_keys.contains_key(&root_key) {
-            return invalid(format!("root key {root_key} is in use: only a new root key can get a budget"));
+            return invalid(Reason::RootKeyNotNew(root_key));
         }
         if self.budgets.len() >= BUDGETS_MAX {
-            return invalid(format!("there are {BUDGETS_MAX} budgets already: change one of them"));
+            return invalid(Reason::TooManyBudgets(BUDGETS_MAX));
         }
         Ok(())
     }

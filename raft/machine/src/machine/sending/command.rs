@@ -160,6 +160,13 @@ impl SendingCommand {
     /// Returns the feature level that introduced the command.
     pub(crate) fn level(&self) -> u16 {
         match self {
+            Self::Start { attempt: Err(failure), .. }
+            | Self::EndAttempt { outcome: Outcome::Failed(failure), .. }
+            | Self::Resolve { outcome: Outcome::Failed(failure), .. }
+                if failure.cause.is_some() =>
+            {
+                SINCE.coded_reasons
+            }
             Self::Start { attempt: Ok(request), .. } if request.node.is_internal() => SINCE.internal,
             Self::Start { attempt: Ok(request), .. } if request.waits() => SINCE.waiting_payments,
             Self::AdoptForeign { .. } | Self::SetExclusive { .. } => SINCE.exclusive_nodes,

@@ -4,9 +4,8 @@
 
 use super::SendingHandler;
 use super::command::NewPayment;
-use super::payments::NOT_RECONCILED;
 use crate::machine::model::payment::{AttemptRequest, OutgoingPayment};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::types::NodePubkey;
 
 impl SendingHandler<'_> {
@@ -35,11 +34,8 @@ impl SendingHandler<'_> {
 
     fn refuse_adoption(&self, node: &NodePubkey) -> Option<Reply> {
         if self.sending.needs_payment_reconciliation(self.restored) {
-            return Some(invalid(NOT_RECONCILED));
+            return Some(invalid(Reason::NotReconciled));
         }
-        self.cluster
-            .front_node(node)
-            .is_none()
-            .then(|| invalid(format!("front node {node} is not in the cluster")))
+        self.cluster.front_node(node).is_none().then(|| invalid(Reason::NodeNotInCluster(*node)))
     }
 }

@@ -40,7 +40,7 @@ impl SendingHandler<'_> {
 
     pub(super) fn refuse_payment(&mut self, new: &NewPayment, why: &str) {
         let payment = self.numbered_payment(new);
-        let failure = Failure { reason: FailureReason::Refused, detail: why.to_owned() };
+        let failure = Failure::new(FailureReason::Refused, why);
         let payment = self.ended_payment(payment, Outcome::Failed(failure));
         self.archived.push(ArchiveRecord::RefusedPayment(Box::new(payment)).into());
     }

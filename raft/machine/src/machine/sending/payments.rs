@@ -10,7 +10,7 @@ use crate::machine::model::payment::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, PaymentEnd,
     SendingTotals,
 };
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, NodePubkey, PaymentHash, Scope};
 
@@ -20,13 +20,11 @@ pub const ATTEMPTS_MAX: usize = 16;
 /// The maximum number of payments in flight.
 pub const IN_FLIGHT_MAX: usize = 2_000;
 
-pub(super) const NOT_RECONCILED: &str = "sending is off until the restored cluster is reconciled";
-
 impl Sending {
     /// Checks that a budget may have another payment in flight. With the rule `shares`, it gets three quarters of
     /// what the other budgets leave.
     pub(crate) fn check_capacity(&self, rules: &Rules, root_key: u64) -> Result<(), Failure> {
-        let refuse = |detail| Err(Failure { reason: FailureReason::NoRoute, detail });
+        let refuse = |detail| Err(Failure::new(FailureReason::NoRoute, detail));
         let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight.len()).saturating_sub(self.internal.len());
         if free == 0 {
             return refuse(format!("{IN_FLIGHT_MAX} payments are in flight already"));
@@ -47,14 +45,14 @@ impl SendingHandler<'_> {
         attempt: &Result<AttemptRequest, Failure>,
     ) -> Reply {
         if self.sending.needs_payment_reconciliation(self.restored) {
-            return invalid(NOT_RECONCILED);
+            return invalid(Reason::NotReconciled);
         }
         if new.order.payment_request.len().saturating_add(new.order.options.len()) > ORDER_BYTES_MAX {
-            return invalid(format!("the payment request and its options exceed {ORDER_BYTES_MAX} bytes"));
+            return invalid(Reason::OrderTooLong(ORDER_BYTES_MAX));
         }
         let internal = attempt.as_ref().ok().filter(|request| request.node.is_internal());
         if internal.is_some() && !self.may_be_internal {
-            return invalid("the setting internal_payments is off");
+            return invalid(Reason::InternalPaymentsOff);
         }
         let (live, last_index) = self.predecessors(new, internal.is_some());
         let is_next = last_index == follows || planted(Mutant::SendStartsAgain);
@@ -139,8 +137,7 @@ impl SendingHandler<'_> {
     }
 
     fn check_node(&self, node: &NodePubkey) -> Result<(), Failure> {
-        let removed =
-            || Failure { reason: FailureReason::NoRoute, detail: format!("front node {node} was removed") };
+        let removed = || Failure::new(FailureReason::NoRoute, format!("front node {node} was removed"));
         self.cluster.front_node(node).map(drop).ok_or_else(removed)
     }
 
@@ -220,11 +217,11 @@ impl SendingHandler<'_> {
     ) -> Reply {
         match outcome {
             Outcome::Succeeded(success) if success.preimage.payment_hash() != *hash => {
-                return invalid("the preimage does not match the payment hash");
+                return invalid(Reason::PreimageMismatch);
             }
             // The original cluster may have paid through another node after this attempt failed.
             Outcome::Failed(_) if self.sending.needs_payment_reconciliation(self.restored) => {
-                return invalid(NOT_RECONCILED);
+                return invalid(Reason::NotReconciled);
             }
             Outcome::Succeeded(_) | Outcome::Failed(_) => {}
         }
@@ -267,7 +264,7 @@ impl SendingHandler<'_> {
         let fence_ms = self.tagged_attempt(hash, tag).map_or(0, |attempt| attempt.request.fence_ms);
         if matches!(outcome, Outcome::Failed(_)) && self.date_ms < fence_ms {
             let left_s = fence_ms.saturating_sub(self.date_ms).div_ceil(1_000);
-            return invalid(format!("the payment's request may still reach LND: try again in {left_s} s"));
+            return invalid(Reason::RequestMayArrive(left_s));
         }
         self.end_attempt(hash, tag, outcome, None)
     }
@@ -279,7 +276,7 @@ impl SendingHandler<'_> {
             && failure.reason != FailureReason::Resolved
         {
             let detail = "the caller canceled the payment by ending its call".to_owned();
-            *failure = Failure { reason: FailureReason::CanceledByCaller, detail };
+            *failure = Failure::new(FailureReason::CanceledByCaller, detail);
         }
         let payment = self.ended_payment(payment, outcome);
         if let Some(cost_msat) = count(&mut self.sending.totals, &payment)

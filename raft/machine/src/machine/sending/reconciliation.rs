@@ -7,7 +7,7 @@ use super::command::NewPayment;
 use super::{Sending, SendingHandler};
 use crate::machine::model::CopyOnWrite;
 use crate::machine::model::payment::{AttemptRequest, Failure, FailureReason};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::restore::status::RestoreStatus;
 use crate::types::NodePubkey;
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl Sending {
 impl SendingHandler<'_> {
     pub(super) fn adopt_payment(&mut self, new: &NewPayment, node: NodePubkey) -> Reply {
         if !self.sending.needs_payment_reconciliation(self.restored) {
-            return invalid("the outgoing payments are already reconciled");
+            return invalid(Reason::AlreadyReconciled);
         }
         let latest = self.sending.payment_in_flight(&new.hash).or(self.loaded.payment.as_ref());
         let is_known = latest.is_some_and(|latest| {
@@ -56,7 +56,7 @@ impl SendingHandler<'_> {
         }
         if let Some(attempt) = payment.attempts.last_mut() {
             let detail = "the original cluster ended this attempt after the backup".to_owned();
-            attempt.failure = Some(Failure { reason: FailureReason::Canceled, detail });
+            attempt.failure = Some(Failure::new(FailureReason::Canceled, detail));
         }
         (payment.order, payment.amount_msat) = (new.order.clone(), new.amount_msat);
         // The reconciliation has waited for the cutoffs of the original cluster's requests.

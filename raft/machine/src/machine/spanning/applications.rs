@@ -9,7 +9,7 @@
 use crate::machine::applications::ApplicationCommand;
 use crate::machine::model::Step;
 use crate::machine::model::payment::BudgetLimits;
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::machine::receiving::CancelScope;
 use crate::machine::state::State;
 use crate::types::{ApplicationId, Scope};
@@ -63,15 +63,11 @@ impl State {
 
     /// Returns why an application cannot be removed now, if it cannot.
     #[must_use]
-    pub fn removal_obstacle(&self, id: ApplicationId) -> Option<String> {
+    pub fn removal_obstacle(&self, id: ApplicationId) -> Option<Reason> {
         let own = self.scoped(Scope::Application(id));
         let (accepted, in_flight) = (own.accepted_sets().count(), own.payments_in_flight().count());
-        (self.applications.application(id).is_some() && (accepted, in_flight) != (0, 0)).then(|| {
-            format!(
-                "the application has {accepted} accepted invoices and {in_flight} payments in flight, which it could no \
-                 longer settle or track: let it finish them. To revoke a leaked macaroon at once, run `muxcli app rotate`"
-            )
-        })
+        (self.applications.application(id).is_some() && (accepted, in_flight) != (0, 0))
+            .then_some(Reason::HasAcceptedWork(accepted, in_flight))
     }
 
     fn remove_application(&mut self, step: &mut Step, id: ApplicationId) -> Result<Reply, Rejection> {

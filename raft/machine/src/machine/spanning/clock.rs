@@ -3,7 +3,7 @@
 use crate::machine::cluster::clock::{Calendar, ClockCommand, Correction, SMALL_ERROR_MS};
 use crate::machine::level::SINCE;
 use crate::machine::model::GAP_GRACE_MS;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::state::State;
 
 const CORRECTIONS_MAX: usize = 1_000;
@@ -34,7 +34,7 @@ impl State {
             return Reply::Done;
         }
         if self.cluster.calendar.corrections.len() >= CORRECTIONS_MAX {
-            return invalid(format!("the dates were corrected {CORRECTIONS_MAX} times already"));
+            return invalid(Reason::TooManyCorrections(CORRECTIONS_MAX));
         }
         // The records of the current millisecond keep their date.
         let from_ms = self.now.time_ms.saturating_add(1);

@@ -12,7 +12,7 @@
 
 use crate::machine::model::parts::RECORD_BYTES_PER_ENTRY_MAX;
 use crate::machine::model::payment::{AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, Success};
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{FinalState, Invoice, InvoiceState, LND_INTERCEPT_DELTA, Step, Verdict};
 use crate::machine::receiving::ProposedHtlc;
 use crate::machine::receiving::internal::{
@@ -29,7 +29,7 @@ fn key_of(htlc: &ProposedHtlc) -> CircuitKey {
 }
 
 fn failure(reason: FailureReason, detail: &str) -> Failure {
-    Failure { reason, detail: detail.to_owned() }
+    Failure::new(reason, detail)
 }
 
 impl State {
@@ -76,7 +76,7 @@ impl State {
                 self.receiving.internal.was_enabled |= *is_enabled;
             }
             InternalCommand::Reserve { claim, .. } if claim.records.size() > RECORD_BYTES_PER_ENTRY_MAX => {
-                return invalid("too many custom records in one entry");
+                return invalid(Reason::RecordsTooLong);
             }
             InternalCommand::Reserve { hash, id, claim } => {
                 let is_new = !self.receiving.internal.reservations.contains_key(hash);
@@ -92,7 +92,7 @@ impl State {
                 let preimage =
                     preimage.as_ref().filter(|one| due.paid.is_some() && one.payment_hash() == *hash);
                 if due.paid.is_some() && preimage.is_none() {
-                    return invalid("the preimage does not match the payment hash");
+                    return invalid(Reason::PreimageMismatch);
                 }
                 self.advance(step, &due, preimage);
             }

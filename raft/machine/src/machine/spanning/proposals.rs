@@ -9,7 +9,7 @@ use crate::machine::receiving::CancelScope;
 use crate::machine::receiving::invoices::{cancel_without_effect, check_open_limit};
 use crate::machine::receiving::settle::settle_without_effect;
 use crate::machine::restore::RecoveryCommand;
-use crate::machine::sending::SendingCommand;
+use crate::machine::sending::{Outcome, SendingCommand};
 use crate::machine::state::State;
 use crate::machine::stored::encode;
 use crate::types::{ApplicationId, Msat};
@@ -142,6 +142,18 @@ impl State {
         let is_recovered = self.needs_payment_reconciliation() && self.rules.ledger;
         let settled_at_ms = settled_at_ms.filter(|_| is_recovered);
         let extension = CommandExtension { sent_msat, settled_at_ms, ..CommandExtension::default() };
-        Command::Sending(Box::new(end)).with_extension(extension)
+        self.sending_command(end).with_extension(extension)
+    }
+
+    /// Returns the command to propose. Below feature level 15, a failure has its cause only in words.
+    #[must_use]
+    pub fn sending_command(&self, mut command: SendingCommand) -> Command {
+        if let SendingCommand::Start { attempt: Err(failure), .. }
+        | SendingCommand::EndAttempt { outcome: Outcome::Failed(failure), .. }
+        | SendingCommand::Resolve { outcome: Outcome::Failed(failure), .. } = &mut command
+        {
+            failure.cause.take_if(|_| !self.rules.coded_reasons);
+        }
+        Command::Sending(Box::new(command))
     }
 }

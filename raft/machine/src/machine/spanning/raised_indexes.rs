@@ -1,7 +1,7 @@
 //! The indexes that an operator has skipped, so that an application from another node can keep its stored ones.
 
 use crate::machine::applications::RAISED_INDEX_MAX;
-use crate::machine::model::reply::{Rejection, Reply};
+use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::machine::state::State;
 
 /// How often the `settle_index` can be raised.
@@ -15,11 +15,11 @@ impl State {
             (paid, self.payment_sequence()),
         ];
         if pairs.into_iter().any(|(wanted, last)| wanted > last.max(RAISED_INDEX_MAX)) {
-            return Err(Rejection::Invalid(format!("an index can be raised to at most {RAISED_INDEX_MAX}")));
+            return Err(Rejection::Invalid(Reason::IndexTooHigh(RAISED_INDEX_MAX)));
         }
         if settled > self.receiving.last_settle_index {
             if self.receiving.skipped_settles.len() >= RAISES_MAX {
-                let why = format!("the settle_index was raised {RAISES_MAX} times already");
+                let why = Reason::TooManyRaises(RAISES_MAX);
                 return Err(Rejection::LimitReached(why));
             }
             self.receiving

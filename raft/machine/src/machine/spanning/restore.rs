@@ -13,7 +13,7 @@ mod recovered_times;
 
 use crate::machine::level::SINCE;
 use crate::machine::model::Step;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::restore::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand};
 use crate::machine::state::State;
 use crate::types::{BlockHeight, CircuitKey, NodePubkey, PaymentHash};
@@ -25,7 +25,7 @@ impl State {
             RecoveryCommand::NotePending { htlcs, .. } | RecoveryCommand::NoteUnexplained { htlcs, .. }
                 if htlcs.len() > PENDING_PER_ENTRY_MAX =>
             {
-                return invalid(format!("more than {PENDING_PER_ENTRY_MAX} in one entry"));
+                return invalid(Reason::EntryTooLong(PENDING_PER_ENTRY_MAX));
             }
             RecoveryCommand::NotePending { node, htlcs } if restore.awaits_check(node) => {
                 for htlc in htlcs {
@@ -41,7 +41,7 @@ impl State {
                 restore.finish_check(&self.cluster, time_ms, *node, cursor.as_ref())
             }
             RecoveryCommand::AcceptGaps if restore.gaps.is_empty() => {
-                return invalid("this cluster does not come from a restore with gaps");
+                return invalid(Reason::NoGaps);
             }
             RecoveryCommand::AcceptGaps => {
                 restore.are_gaps_accepted = true;

@@ -2,7 +2,7 @@
 
 use crate::machine::cluster::unknown;
 use crate::machine::level::Rules;
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{FrontNodeExtra, FrontNodeMode, Settings, Step};
 use crate::machine::state::State;
 use crate::types::NodePubkey;
@@ -25,17 +25,11 @@ impl State {
         }
         let paying = self.sending.open_attempts_at(&node);
         if paying > 0 {
-            return invalid(format!(
-                "front node {node} has {paying} outgoing payments in flight: disable it and wait until they end, or \
-                 resolve them"
-            ));
+            return invalid(Reason::NodeHasPayments(node, paying));
         }
         let unresolved = self.receiving.unresolved_htlcs(&node).count();
         if unresolved > 0 && !force {
-            return invalid(format!(
-                "front node {node} has {unresolved} HTLCs whose end is not known: disable it and wait until there are \
-                 none, or use force, which gives up what they carry"
-            ));
+            return invalid(Reason::NodeHasHtlcs(node, unresolved));
         }
         let Some(front) = self.cluster.front_nodes.get_mut(&node) else { return unknown(node) };
         front.session = None;
@@ -57,7 +51,7 @@ impl State {
     pub(crate) fn raise_feature_level(&mut self, step: &mut Step, level: u16) -> Reply {
         let now = self.feature_level();
         if level < now {
-            return invalid(format!("the cluster is at feature level {now}"));
+            return invalid(Reason::LevelIsHigher(now));
         }
         let former = std::mem::replace(&mut self.rules, Rules::at(level));
         if !former.ledger && self.rules.ledger {
@@ -90,15 +84,15 @@ impl State {
 }
 
 /// Returns an error message if these settings would make every payment fail.
-fn unusable(settings: &Settings) -> Option<&'static str> {
+fn unusable(settings: &Settings) -> Option<Reason> {
     if settings.parts_per_set_max == 0 {
-        return Some("parts_per_set_max must be at least 1");
+        return Some(Reason::NoPartsPerSet);
     }
     if settings.held_per_channel_max == 0 {
-        return Some("held_per_channel_max must be at least 1");
+        return Some(Reason::NoHeldPerChannel);
     }
     if settings.mpp_timeout_ms == 0 || settings.accept_timeout_ms == 0 {
-        return Some("timeouts must be greater than 0");
+        return Some(Reason::NoTimeout);
     }
     None
 }

@@ -3,7 +3,7 @@
 use crate::machine::applications::requests::RequestHolder;
 use crate::machine::applications::shares::is_within_share;
 use crate::machine::command::Command;
-use crate::machine::model::reply::Rejection;
+use crate::machine::model::reply::{Reason, Rejection};
 use crate::machine::model::{Event, EventKind, Invoice, InvoiceState};
 use crate::machine::receiving::{CancelScope, DELETED_MAX};
 use crate::machine::state::State;
@@ -21,7 +21,7 @@ impl State {
         if !self.rules.shares {
             return Ok(());
         }
-        let (own, used, capacity, what) = match (command, invoice) {
+        let (own, used, capacity, why): (_, _, _, fn(u64) -> Reason) = match (command, invoice) {
             (Command::AddInvoice(new) | Command::AddInvoiceWithPreimage(new, _), None) => {
                 let owner = new.terms.owner(&new.secret).and_then(|id| self.applications.application(id));
                 // An operator's limit replaces the share.
@@ -30,29 +30,24 @@ impl State {
                 };
                 let in_memory = self.receiving.index.counts.get(&InvoiceState::Open).copied().unwrap_or(0);
                 let used = self.books.resting_count().saturating_add(in_memory);
-                let what =
-                    "open invoices: cancel some, let them expire, or ask an operator to set a higher limit";
-                (self.open_stored_invoices(owner.id), used, OPEN_INVOICES_SHARED, what)
+                (self.open_stored_invoices(owner.id), used, OPEN_INVOICES_SHARED, Reason::OpenInvoicesShare)
             }
             (Command::CancelInvoice { scope: CancelScope::Unseen { terms, secret }, .. }, None) => {
                 let Some(owner) = terms.owner(secret) else { return Ok(()) };
-                let what = "canceled stateless invoices, so this one stays payable: retry when some have expired, \
-                            and use stored invoices for those that you cancel";
                 (
                     self.receiving.index.owned.tombstones(owner),
                     count(self.receiving.index.tombstones.len()),
                     TOMBSTONES_SHARED,
-                    what,
+                    Reason::TombstonesShare,
                 )
             }
             (Command::DeleteInvoice { hash }, Some(invoice)) if !self.receiving.is_deleted(hash) => {
                 let Some(owner) = invoice.owner() else { return Ok(()) };
-                let what = "deleted invoices: ask an operator to set a retention period, which removes them";
                 (
                     self.applications.shares.deleted_by(owner),
                     count(self.receiving.deleted.len()),
                     count(DELETED_MAX),
-                    what,
+                    Reason::DeletedShare,
                 )
             }
             _ => return Ok(()),
@@ -60,7 +55,7 @@ impl State {
         if is_within_share(own, used, capacity) {
             return Ok(());
         }
-        Err(Rejection::LimitReached(format!("the application has reached its share of {own} {what}")))
+        Err(Rejection::LimitReached(why(own)))
     }
 
     /// Releases the deletions of the tombstones that are about to be pruned. They never reach the archive.

@@ -129,7 +129,7 @@ fn a_payment_that_the_node_dates_outside_the_period_is_confirmed_by_a_lookup() {
 fn a_record_that_differs_from_the_ledger_is_reported_once() {
     let books = Books::new();
     books.pay(1, 1_000);
-    let outcome = Outcome::Failed(Failure { reason: FailureReason::Resolved, detail: String::new() });
+    let outcome = Outcome::Failed(Failure::new(FailureReason::Resolved, String::new()));
     books.run(SendingCommand::Resolve { hash: books.start(2), tag: TAG, outcome });
     let whole = record(1, 1_000);
     let failed = Payment { status: PaymentStatus::Failed.into(), ..whole.clone() };

@@ -1,7 +1,7 @@
 //! The receipts that reach a restored cluster after its start: those of a journal that the restore could not read, and
 //! those of a fenced cluster's last settles.
 
-use crate::machine::model::reply::{Reply, invalid};
+use crate::machine::model::reply::{Reason, Reply, invalid};
 use crate::machine::model::{EventKind, HtlcSet, Invoice, InvoiceState, Step};
 use crate::machine::restore::receipt::Receipt;
 use crate::machine::state::State;
@@ -17,7 +17,7 @@ impl State {
         let Invoice { hash, state, received_msat, finalized_at_ms, ref set, .. } = receipt.invoice;
         let kind = match (state, set) {
             _ if self.restore.lineage.is_empty() => {
-                return invalid("this cluster does not come from a restore");
+                return invalid(Reason::NotRestored);
             }
             (InvoiceState::Settled, _) => EventKind::Settled { received_msat },
             (InvoiceState::Partial, _) => EventKind::Partial { received_msat },
@@ -25,7 +25,7 @@ impl State {
                 EventKind::Settling { set_id: *id, amount_msat: *sum_msat }
             }
             (InvoiceState::Canceled, _) => EventKind::Canceled,
-            _ => return invalid("the receipt has neither a payment nor a cancellation"),
+            _ => return invalid(Reason::EmptyReceipt),
         };
         let is_hidden = |one: &Invoice| self.rules.squatters && one.is_hidden_by(&receipt.invoice);
         let archived = step.loaded.invoices.get(&hash).filter(|one| !is_hidden(one));
