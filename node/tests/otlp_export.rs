@@ -8,8 +8,8 @@ mod server;
 mod otlp_support;
 
 use mux_proto::mux::v1::AddInvoiceRequest;
-use muxd_replica::config::Config;
-use muxd_replica::telemetry::init_logs;
+use muxd_setup::config::Config;
+use muxd_setup::logs::init_logs;
 use otlp_support::collect;
 use server::{DEADLINE, Server};
 use tonic::Request;

@@ -3,8 +3,9 @@
 use axum::body::Body;
 use axum::http::{Request, Response};
 use mux_raft::clock::SystemClock;
+use muxd_access::macaroon::Admission;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
-use muxd_replica::macaroon::{Admission, Bakery, Macaroon, Standard};
+use muxd_replica::macaroon::{Bakery, Macaroon, Standard};
 use std::sync::{Arc, LazyLock};
 
 use tower::{Layer as _, Service as _, service_fn};

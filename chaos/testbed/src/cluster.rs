@@ -43,10 +43,10 @@ pub use volumes::SmallVolumes;
 pub use wait::{WaitError, until};
 
 use crate::payer::PeerError;
-use muxd_replica::{
-    config::{Endpoint, FrontNode},
-    init::{ClusterFiles, ClusterPlan, InitError, ReplicaPlan, write_cluster, write_joined_cluster},
-    macaroon::Standard,
+use muxd_replica::macaroon::Standard;
+use muxd_setup::config::{Endpoint, FrontNode};
+use muxd_setup::init::{
+    ClusterFiles, ClusterPlan, InitError, ReplicaPlan, write_cluster, write_joined_cluster,
 };
 use replica::ReplicaSetup;
 use std::{

@@ -13,10 +13,10 @@ mod otlp_support;
 mod payments;
 
 use lnd::{TIMEOUT, TestLnd, until};
-use muxd_replica::config::Config;
-use muxd_replica::init::{ClusterPlan, write_cluster};
 use muxd_replica::link::LinkPhase;
-use muxd_replica::telemetry::init_logs;
+use muxd_setup::config::Config;
+use muxd_setup::init::{ClusterPlan, write_cluster};
+use muxd_setup::logs::init_logs;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
 use payments::{AMOUNT, hash, htlc, new_log, start_links};

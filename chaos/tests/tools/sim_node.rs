@@ -30,9 +30,10 @@ use mux_raft::{
 use muxd_front_node::VerifiedNodes;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use muxd_replica::NodeWiring;
-use muxd_replica::config::{ApiAuth, Config, Security};
+use muxd_replica::config::Security;
 use muxd_replica::link::LinkPhase;
 use muxd_server::server::{Node, NodeConfig, Readiness, replica_config};
+use muxd_setup::config::{ApiAuth, Config};
 use std::{fmt::Write as _, path::Path, sync::Arc, time::Duration};
 use tempfile::TempDir;
 use tokio::time::timeout;

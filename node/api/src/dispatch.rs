@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use mux_raft::types::ApplicationId;
-use muxd_replica::macaroon::{ApplicationCaller, ApplicationGate};
+use muxd_access::macaroon::{ApplicationCaller, ApplicationGate};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

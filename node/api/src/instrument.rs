@@ -6,7 +6,7 @@ use http_body_util::BodyExt as _;
 use mux_raft::network::{InFlightCallGuard, InboundConnectionInfo};
 use mux_raft::trace::{self, TraceContext};
 use mux_raft::trace_step;
-use muxd_replica::rpc::{self, Rpc};
+use muxd_access::rpc::{self, Rpc};
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,11 +1,13 @@
 //! Assembles the client API's gRPC services and runs their listener.
 
 use crate::dispatch::{Dispatcher, dispatch};
+use crate::handlers::native::{
+    AddressApi, ApplicationApi, BooksApi, CertificateApi, ClockApi, ConsoleApi, CredentialKeyApi,
+    DecommissionApi, DefinitionApi, FirewallApi, JoinApi, LedgerApi, OfferApi, RecoveryApi, RouteHints,
+    SearchApi, SendingApi, refuse_if_suspended,
+};
 use crate::handlers::{
-    AddressApi, ApplicationApi, BooksApi, CertificateApi, ClockApi, Cluster, ConsoleApi, Context,
-    CredentialKeyApi, DecommissionApi, DefinitionApi, FirewallApi, Invoices, JoinApi, LedgerApi,
-    LnmuxService, OfferApi, RecoveryApi, RouteHints, SearchApi, SendingApi, Webhooks, add_lnd_services,
-    answer_elsewhere, refuse_if_suspended,
+    Cluster, Context, Invoices, LnmuxService, Webhooks, add_lnd_services, answer_elsewhere,
 };
 use crate::hidden_paths::hide_paths;
 use crate::instrument::InstrumentLayer;
@@ -41,11 +43,11 @@ use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
 use mux_proto::mux::v1::statement_service_server::StatementServiceServer;
 use mux_proto::mux::v1::webhook_service_server::WebhookServiceServer;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
+use muxd_access::audit;
+use muxd_access::macaroon::{Admission, check_revocation};
 use muxd_common::error_chain::chain;
 use muxd_common::task;
 use muxd_common::tls::ApiTls;
-use muxd_replica::audit;
-use muxd_replica::macaroon::{Admission, check_revocation};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -24,16 +24,14 @@ use muxd_common::input::mask;
 use muxd_common::input::switch::switch;
 use muxd_common::output::{self, note};
 use muxd_lightning::keys::Network;
-use muxd_replica::config::{
-    Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
-};
-use muxd_replica::init::{
-    API_PORT, AddReplica, ClusterPlan, FixedPorts, METRICS_PORT, ReplicaPlan, SecretName, add_replica,
-    next_steps_of_added, next_steps_of_joined, plan_joins, write_joined_cluster,
-};
 use muxd_replica::telemetry;
 use muxd_server::server::RunError;
 pub use muxd_server::server::TestOverrides;
+use muxd_setup::config::{Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id};
+use muxd_setup::init::{
+    API_PORT, AddReplica, ClusterPlan, FixedPorts, METRICS_PORT, ReplicaPlan, SecretName, add_replica,
+    next_steps_of_added, next_steps_of_joined, plan_joins, write_joined_cluster,
+};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
@@ -316,7 +314,7 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
     };
     let started = {
         let _runtime = runtime.enter();
-        telemetry::init_logs(&config)
+        muxd_setup::logs::init_logs(&config)
     };
     let telemetry = match started {
         Ok(telemetry) => telemetry,

@@ -3,8 +3,9 @@
 use anyhow::{Context as _, anyhow, bail};
 use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
 use muxd_common::output::note;
-use muxd_replica::config::{CheckedConfig, Config, Security};
-use muxd_replica::init::{RecoveryFile, RestoredChanges};
+use muxd_replica::config::Security;
+use muxd_setup::config::{CheckedConfig, Config};
+use muxd_setup::init::{RecoveryFile, RestoredChanges};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 

@@ -22,7 +22,7 @@ mod tests {
     #[test]
     fn the_list_of_fault_points_matches_those_in_the_sources() {
         let mut found = BTreeSet::new();
-        for dir in ["src", "../api/src", "../server/src"] {
+        for dir in ["src", "../access/src", "../setup/src", "../api/src", "../server/src"] {
             collect_fault_points(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut found).unwrap();
         }
         let listed: BTreeSet<String> = POINTS.iter().map(|(name, _)| (*name).to_owned()).collect();

@@ -30,12 +30,11 @@ impl Connection for Box<dyn ByteStream + '_> {
 }
 
 /// A client that follows no redirects and reads no proxy from the environment.
-pub(crate) type HttpClient =
-    Client<BoxCloneSyncService<Uri, TokioIo<Box<dyn ByteStream>>, io::Error>, Full<Bytes>>;
+pub type HttpClient = Client<BoxCloneSyncService<Uri, TokioIo<Box<dyn ByteStream>>, io::Error>, Full<Bytes>>;
 
 /// Returns a client that opens all of its connections, including their TLS, with `connect`. It keeps idle connections
 /// until it is dropped.
-pub(crate) fn http_client<F>(connect: impl Fn(Uri) -> F + Clone + Send + Sync + 'static) -> HttpClient
+pub fn http_client<F>(connect: impl Fn(Uri) -> F + Clone + Send + Sync + 'static) -> HttpClient
 where
     F: Future<Output = io::Result<Box<dyn ByteStream>>> + Send + 'static,
 {
@@ -48,6 +47,6 @@ where
 }
 
 /// Returns why a request failed, without the client's own prefix.
-pub(crate) fn cause(error: &Error) -> String {
+pub fn cause(error: &Error) -> String {
     chain(std::error::Error::source(error).unwrap_or(error))
 }

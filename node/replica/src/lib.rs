@@ -1,32 +1,26 @@
 //! The components of a replica around consensus: the links to the front nodes, the sender, webhooks, macaroons and the
-//! configuration. `muxd_api` serves them to clients, and `muxd_server` assembles them.
+//! cluster's definition. `muxd_api` serves them to clients, and `muxd_server` assembles them.
 //!
 //! Start reading at [`link`].
 
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-pub mod audit;
-pub mod certificates;
+pub mod atomic_file;
 pub mod clocks;
 pub mod config;
 pub mod credentials;
 pub mod definition;
 pub mod egress_proxy;
 pub mod fault;
-pub mod founding_order;
-pub mod grpc_timeout;
-mod http_client;
-pub mod init;
-mod ip_network;
+pub mod http_client;
+pub mod ip_network;
 pub mod joined;
-pub mod kubernetes;
 pub mod link;
 pub mod lnurl;
 pub mod macaroon;
 pub mod offers;
 pub mod paid_offers;
 pub mod payout_causes;
-pub mod rpc;
 pub mod sending;
 pub mod shutdown;
 pub mod telemetry;

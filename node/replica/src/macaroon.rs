@@ -7,42 +7,23 @@
 //!
 //! * `identifier`: the encoding of the permissions and the root key ID.
 //! * `caveat`: the checks of the caveats.
-//! * [`methods`]: the permissions that each RPC requires.
-//! * [`Bakery`]: bakes and verifies macaroons.
-//! * [`Admission`]: the authorization layer in front of all services.
-//! * `applications`: the calls that an application may make, and how many.
-//! * [`calls`]: LND's macaroon RPCs.
-//! * `revocations`: keeps a lagging replica from accepting a revoked macaroon, and ends the macaroon's open calls.
-//! * `revoked`: combines the revocations of the Raft log and of the configuration.
+//! * [`Bakery`]: bakes and verifies macaroons. `muxd_access::macaroon` admits API calls with it.
 
 mod admin_token;
-mod admission;
-mod applications;
 mod bakery;
-pub mod calls;
 mod caveat;
 mod identifier;
-pub mod methods;
 mod permission;
 mod refusal;
-mod revocations;
-mod revoked;
 
 pub use admin_token::{AdminToken, METADATA_KEY};
-pub use admission::{Admission, CallerAddress};
-pub use admission::{AdmissionKeys, AdmittedCaller, PaymentCaller};
-pub use applications::{ApplicationCaller, ApplicationGate};
-pub use bakery::{Bakery, Nonce, RootKeys};
+pub use bakery::{Bakery, Credential, Grant, KeyPurpose, Nonce, RootKeys};
 pub use caveat::{Caller, expiry_caveat, ip_caveat};
 pub(crate) use identifier::permissions_of;
 use muxd_common::macaroon as format;
 pub use muxd_common::macaroon::{Macaroon, Malformed};
-pub use permission::{Permission, Standard};
-pub use refusal::Refusal;
-pub use revocations::{
-    REVOCATION_LEASE, ROTATION_LEASE, RevocableKey, Revocations, check_revocation, credential_key_of,
-};
-pub use revoked::RevokedCredentials;
+pub use permission::{Permission, Standard, URI};
+pub use refusal::{ErrorStyle, Refusal};
 
 #[cfg(test)]
 mod tests;

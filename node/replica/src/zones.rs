@@ -26,7 +26,7 @@ impl Zones {
 
     /// Records the zones of hosts. Other hosts keep their last known zone, because a stopped replica returns to its
     /// volume.
-    pub(crate) fn learn(&self, by_host: impl IntoIterator<Item = (String, String)>) {
+    pub fn learn(&self, by_host: impl IntoIterator<Item = (String, String)>) {
         self.by_host.write().extend(by_host);
     }
 

@@ -1,7 +1,7 @@
 //! Certificate expiry and renewal, tested with the real binaries.
 
 use crate::process_support::{Process, plan, until};
-use muxd_replica::init::{ClusterFiles, ClusterPlan, write_cluster};
+use muxd_setup::init::{ClusterFiles, ClusterPlan, write_cluster};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

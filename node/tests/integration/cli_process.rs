@@ -6,8 +6,8 @@ use mux_raft::machine::Command as LogCommand;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::replica::{Replica, ReplicaConfig};
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
-use muxd_replica::config::Config;
-use muxd_replica::init::{ClusterPlan, write_cluster};
+use muxd_setup::config::Config;
+use muxd_setup::init::{ClusterPlan, write_cluster};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -89,8 +89,8 @@ fn a_replica_that_has_run_refuses_an_empty_data_directory_and_names_the_last_one
         );
     };
     run_in(&files.data_dir);
-    let policy = muxd_replica::founding_order::founding(Some(&marker), &marker).unwrap();
-    assert_eq!(policy, muxd_replica::founding_order::ENDED);
+    let policy = muxd_setup::founding_order::founding(Some(&marker), &marker).unwrap();
+    assert_eq!(policy, muxd_setup::founding_order::ENDED);
     std::fs::write(&files.config, read(&files.config).replace("\"data\"", &format!("{moved:?}"))).unwrap();
     assert_refuses(&files.data_dir);
 

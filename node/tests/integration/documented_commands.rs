@@ -4,7 +4,7 @@
 use crate::commands_support::{CliDefinitions, DocumentedCommand, lines_in};
 use clap::{Command, CommandFactory as _};
 use muxd_cli::muxcli::Cli;
-use muxd_replica::init::{
+use muxd_setup::init::{
     AddReplica, ClusterPlan, add_replica, next_steps, next_steps_of_added, write_cluster,
 };
 use std::{
@@ -77,7 +77,7 @@ fn every_command_is_in_the_manual() {
 
 #[test]
 fn every_key_of_the_configuration_is_in_the_manual() {
-    let example: toml::Table = include_str!("../../replica/src/config/example.toml").parse().unwrap();
+    let example: toml::Table = include_str!("../../setup/src/config/example.toml").parse().unwrap();
     let pages = pages();
     let (_, page) = pages.iter().find(|(path, _)| path.ends_with("configuration.md")).unwrap();
     let mut sections = vec![(String::new(), &example)];

@@ -1,6 +1,6 @@
 //! Runs `muxd` and `muxcli` as child processes.
 
-use muxd_replica::init::ClusterPlan;
+use muxd_setup::init::ClusterPlan;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};

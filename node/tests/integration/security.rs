@@ -10,7 +10,7 @@ mod keys;
 mod recovery_file;
 
 use crate::process_support::{DEADLINE, Process, plan, until};
-use muxd_replica::init::{ClusterFiles, write_cluster};
+use muxd_setup::init::{ClusterFiles, write_cluster};
 use serde_json::Value;
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -112,6 +112,14 @@ fn no_topic_of_the_state_machine_uses_a_later_one_or_the_whole_state() {
 }
 
 #[test]
+fn the_three_apis_use_the_shared_layer_and_not_each_other() {
+    for apis in [["lnd", "lnmux", "native"], ["native", "lnmux", "lnd"]] {
+        let order = [&["shared", "alarms"][..], &apis].concat();
+        assert_layers("node/api/src/handlers", "crate::handlers::", &order);
+    }
+}
+
+#[test]
 fn the_state_machine_and_the_proxy_depend_on_neither_consensus_nor_storage() {
     let mut graph = Graph::new();
     for package in read_toml("Cargo.lock")["package"].as_array().unwrap() {

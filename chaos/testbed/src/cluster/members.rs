@@ -1,7 +1,7 @@
 //! Adds replicas to a cluster and removes them permanently.
 
 use super::{Cluster, ClusterError, Replica, StartOptions, place, ports, replica::ReplicaSetup, until};
-use muxd_replica::init::ReplicaFiles;
+use muxd_setup::init::ReplicaFiles;
 use std::{ffi::OsStr, path::Path, sync::Arc, time::Duration};
 use tokio::net::TcpStream;
 

@@ -5,8 +5,8 @@ use super::{
     ReplicaClient,
 };
 use mux_raft::machine::level::HOLD_VARIABLE;
-use muxd_replica::config::Config;
-use muxd_replica::init::{ReplicaFiles, ReplicaPlan};
+use muxd_setup::config::Config;
+use muxd_setup::init::{ReplicaFiles, ReplicaPlan};
 use std::{
     ffi::OsString,
     net::SocketAddr,

@@ -72,8 +72,8 @@ impl fmt::Display for BusyMachine {
 mod tests {
     use super::*;
     use crate::cluster::Executable;
-    use muxd_replica::config::Config;
-    use muxd_replica::init::{ClusterPlan, write_cluster};
+    use muxd_setup::config::Config;
+    use muxd_setup::init::{ClusterPlan, write_cluster};
 
     #[test]
     fn a_busy_machine_gets_valid_longer_timeouts_and_is_named_as_the_cause() {

@@ -8,7 +8,7 @@ use crate::restore::kill_all;
 use crate::support::{SOON, TestCluster, wait_until};
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{Executable, Process, ports};
-use muxd_replica::init::{ClusterPlan, write_cluster};
+use muxd_setup::init::{ClusterPlan, write_cluster};
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::fs;

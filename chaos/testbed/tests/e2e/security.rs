@@ -7,8 +7,8 @@ use mux_testbed::lndsim::payee::ForeignInvoice;
 use mux_testbed::payer::PaymentPlan;
 use muxd_front_node::EndpointConfig;
 use muxd_replica::NodeWiring;
-use muxd_replica::config::Config;
-use muxd_replica::init::{ClusterPlan, write_cluster};
+use muxd_setup::config::Config;
+use muxd_setup::init::{ClusterPlan, write_cluster};
 use std::fs;
 use tower::ServiceExt as _;
 

@@ -77,6 +77,8 @@ async fn the_proxys_spending_cap_includes_the_routing_fees_paid(backend: Backend
     let mut setup = Box::pin(Payouts::start_with(backend, paying)).await;
     set_base_fee(&setup.network.payers[0], 40_000_000).await;
     wait_fee(&setup, 0, |fee_msat| fee_msat == 40_000_000).await;
+    // The default budget exceeds the nodes' liquidity, which raises an alarm.
+    assert!(setup.muxcli(false, &["budget", "set", "payouts", "--per-payment", "100000sat"]).await.done());
     wait_output(&setup, &["status"], "both probes succeed", &|status| status["sending"]["state"] == "ok")
         .await;
     assert!(setup.network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());

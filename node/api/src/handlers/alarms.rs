@@ -3,6 +3,8 @@
 //! * `catalogue` defines an [`Entry`], from which its tests generate the alert rule.
 //! * [`areas`] has the entries and their checks.
 //! * `collect` gathers the `facts` and runs the checks. Each result is a [`Finding`].
+//! * `overview` reports on the cluster with its findings, and `receiving` sums it up.
+//! * `maintenance` finds the disabled nodes that must not be down.
 //! * `history` tells a routine procedure from a fault.
 //! * `gauge` exports the findings as a metric.
 
@@ -13,9 +15,11 @@ mod facts;
 mod finding;
 mod gauge;
 mod history;
+mod maintenance;
+mod overview;
+mod receiving;
 
 pub use catalogue::{Area, Entry, Label, Need, Severity, Source, catalogue};
-pub(super) use collect::{add_findings, add_own_findings, confirmed_overview};
+pub(super) use collect::{add_own_findings, confirmed_overview};
 pub use finding::Finding;
 pub use gauge::AlarmGauge;
-pub(super) use history::AlarmHistory;

@@ -7,7 +7,7 @@
 //!   states.
 //! * A preimage is returned only after the settle decision is committed, even if the client supplied it.
 //! * `services` maps each RPC to its handler. `payments` has those for outgoing payments.
-//! * `relay` passes read-only calls about channels, peers and the graph on to the front nodes.
+//! * `shared::relay` passes read-only calls about channels, peers and the graph on to the front nodes.
 //! * `elsewhere` responds to the LND calls that a replica does not implement. The tests' `lnd_requests.txt` declares
 //!   what becomes of each call and request field.
 
@@ -33,7 +33,6 @@ mod macaroons;
 mod offers;
 mod payments;
 mod peer_events;
-mod relay;
 mod resolution;
 mod services;
 mod settle;
@@ -45,14 +44,10 @@ mod stateless;
 mod version;
 mod view;
 
-pub(super) use early::CopyChecks;
 pub(crate) use elsewhere::answer_elsewhere;
-pub(super) use feed::InvoiceEventFeed;
-pub(super) use info::best_tip;
-pub(super) use relay::{Relay, call_each};
 pub(crate) use services::add_lnd_services;
 
-use super::context::Context;
+use crate::handlers::shared::context::Context;
 use std::sync::Arc;
 
 /// The implementation of the LND-compatible services.

@@ -7,20 +7,20 @@
 mod accepted;
 mod decided;
 
-use super::RpcResult;
-use super::add_invoice::InvoiceParams;
-use super::cancel_invoice::{payment_hash, set_id};
-use super::context::{Context, deadline, fresh_request};
-use super::error::ApiError;
-use super::view::bytes;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::add_invoice::InvoiceParams;
+use crate::handlers::shared::context::{Context, deadline, fresh_request};
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::identifiers::{payment_hash, set_id};
+use crate::handlers::shared::view::bytes;
 use accepted::AcceptedStream;
 use mux_proto::lnmux as proto;
 use mux_proto::lnmux::service_server::Service;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;
+use muxd_access::audit;
+use muxd_access::macaroon::RevocableKey;
 use muxd_lightning::invoice::{self, InvoiceDescription};
-use muxd_replica::audit;
-use muxd_replica::macaroon::RevocableKey;
 use std::sync::Arc;
 use tonic::{Request, Response};
 

@@ -12,7 +12,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited, StreamBody};
 use mux_raft::network::InboundConnectionInfo;
 use mux_raft::trace;
-use muxd_replica::macaroon::CallerAddress;
+use muxd_access::macaroon::CallerAddress;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage as _};
 use std::sync::{Arc, OnceLock};

@@ -7,7 +7,7 @@ use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HeaderMap,
     HeaderValue, ORIGIN,
 };
-use muxd_replica::config::{Api, ApiAuth};
+use muxd_setup::config::{Api, ApiAuth};
 
 /// The request headers that a cross-origin request may use.
 const HEADERS: &str = "Content-Type, Accept, Grpc-Metadata-Macaroon, Idempotency-Key";

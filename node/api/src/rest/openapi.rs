@@ -2,7 +2,7 @@
 
 use super::json::MessageDescriptors;
 use super::table::{RestRoute, field_of, first_rules};
-use muxd_replica::rpc::{RPCS, Verb};
+use muxd_access::rpc::{RPCS, Verb};
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};

@@ -1,7 +1,7 @@
 //! Matches an HTTP method and path against LND's REST routes.
 
 use super::unserved::UNSERVED;
-use muxd_replica::rpc::{RPCS, Verb};
+use muxd_access::rpc::{RPCS, Verb};
 
 /// A REST route: the HTTP method and path of an RPC.
 #[derive(Clone, Copy, Debug)]

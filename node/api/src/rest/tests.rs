@@ -10,7 +10,7 @@ use futures::{SinkExt as _, StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use mux_proto::lnrpc::lightning_server::LightningServer;
 use mux_proto::lnrpc::{BlindedPathConfig, Invoice, InvoiceHtlc};
-use muxd_replica::config::{Api, ApiAuth};
+use muxd_setup::config::{Api, ApiAuth};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;

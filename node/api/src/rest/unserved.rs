@@ -2,7 +2,7 @@
 //! to the gRPC services, whose error gives the reason.
 
 use super::table::{RestRoute, rule};
-use muxd_replica::rpc::Verb;
+use muxd_access::rpc::Verb;
 
 pub(super) const UNSERVED: &[RestRoute] = &[
     rule(Verb::Post, "/v1/transactions", "lnrpc.Lightning/SendCoins"),

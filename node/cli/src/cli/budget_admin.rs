@@ -3,12 +3,12 @@
 use crate::macaroon_file;
 use anyhow::bail;
 use clap::Args;
+use muxd_access::macaroon::calls::DEFAULT_ROOT_KEY;
 use muxd_common::input::count::count;
 use muxd_common::input::duration;
 use muxd_lightning::keys::ClusterKeys;
-use muxd_replica::config::{ApiAuth, Config};
-use muxd_replica::macaroon::calls::DEFAULT_ROOT_KEY;
 use muxd_replica::macaroon::{Bakery, Standard};
+use muxd_setup::config::{ApiAuth, Config};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(super) fn bake(args: &BudgetAdminArgs) -> anyhow::Result<()> {
     if security.revoked_root_keys.contains(&id) {
         bail!("--root-key-id: security.revoked_root_keys lists root key {id}: omit the flag");
     }
-    let keys = ClusterKeys::derive(&security.seed(&config).map_err(anyhow::Error::msg)?);
+    let keys = ClusterKeys::derive(&config.seed(&security).map_err(anyhow::Error::msg)?);
     let keyring = config.keyring(Arc::new(keys));
     keyring.reload()?;
     let macaroon = Bakery::new(&keyring.newest_keys()).bake_budget_admin(id, &rand::random());

@@ -1,7 +1,7 @@
 //! Notices when a running process could not start again with its configuration file.
 
 use anyhow::ensure;
-use muxd_replica::config::{Config, DataDirOwner};
+use muxd_setup::config::{Config, DataDirOwner};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -5,8 +5,8 @@ use crate::muxcli::check_feature_level;
 use anyhow::anyhow;
 use clap::Args;
 use muxd_common::output;
-use muxd_replica::config::Problem;
-use muxd_replica::init::{
+use muxd_setup::config::Problem;
+use muxd_setup::init::{
     ClusterPlan, RecoveryFile, SecretName, secret_of, secret_of_recovery_file, write_cluster,
 };
 use std::path::PathBuf;

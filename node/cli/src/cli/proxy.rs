@@ -9,9 +9,9 @@ use muxd_proxy::{
     FILES_OF_LND, HandoverChannel, ParentProcess, Proxy, ProxyConfig, SignalRelay, StandbyMode,
     become_active, check_connection, hand_over, own_command, serve_liveness, supervise,
 };
-use muxd_replica::config::{ConfigError, Problem};
 use muxd_replica::shutdown;
 use muxd_replica::telemetry;
+use muxd_setup::config::{ConfigError, Problem};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sd_notify::NotifyState;
 use std::net::SocketAddr;

@@ -13,8 +13,8 @@ use mux_raft::machine::State;
 use muxd_common::input::address::Address;
 use muxd_front_node::join::JoinFile;
 use muxd_lightning::keys::ClusterKeys;
-use muxd_replica::init::{RecoveryFile, RestoredChanges};
 use muxd_server::restore::{FileCheck, JournalCopy, RecoveryOptions, RestoreReport, RestoreRequest};
+use muxd_setup::init::{RecoveryFile, RestoredChanges};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -143,7 +143,7 @@ fn restore(
         (file.seed().map_err(anyhow::Error::msg)?, format!("in {}", path.display()))
     } else {
         let (replicas, security) = load_all(&given, &args.overrides)?;
-        (security.seed(&replicas[0].1).map_err(anyhow::Error::msg)?, security.seed_source(&replicas[0].1))
+        (replicas[0].1.seed(&security).map_err(anyhow::Error::msg)?, replicas[0].1.seed_source(&security))
     };
     let keys = Arc::new(ClusterKeys::derive(&seed));
     let (seed, key) = ((&keys, seed_source.as_str()), keys.journal().for_backups());

@@ -32,7 +32,7 @@ use muxd_common::input::amount::parse_amount;
 use muxd_common::input::count::{channel, count};
 use muxd_common::input::duration;
 use muxd_common::input::switch::switch;
-use muxd_replica::config::first_id;
+use muxd_setup::config::first_id;
 use std::path::PathBuf;
 
 /// Command-line client for a cluster of the replicated Lightning multiplexer.

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use mux_proto::mux::v1::{GetCertificatesRequest, GetCertificatesResponse, InstallCertificatesRequest};
 use muxd_common::input::address::host;
 use muxd_common::time::format_ms;
-use muxd_replica::init::{
+use muxd_setup::init::{
     ApiIssuer, CertificateConnection, Renewal, RenewalMode, api_addresses, renew_certificates,
 };
 use serde_json::json as value;

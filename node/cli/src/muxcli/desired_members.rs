@@ -11,8 +11,8 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::types::ReplicaId;
 use muxd_common::input::mask;
-use muxd_replica::config::{Config, id_of_key};
-use muxd_replica::kubernetes::ready_pods;
+use muxd_setup::config::{Config, id_of_key};
+use muxd_setup::kubernetes::ready_pods;
 use serde_json::json as value;
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -13,7 +13,7 @@ use mux_proto::mux::v1::{CredentialKeyStatus, GetCredentialKeyRequest, SetCreden
 use mux_raft::machine::cluster::credential_key::KeyPhase;
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::credentials::KEY_FILE;
-use muxd_replica::init::{
+use muxd_setup::init::{
     KeyDirectory, deliver_credential_keys, require_replaced_keys, require_retired_raft_keys,
 };
 use serde_json::json as value;

@@ -8,7 +8,7 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::output::warn;
 use mux_proto::mux::v1::{GetStatusRequest, GetStatusResponse};
-use muxd_replica::config::{Cluster, Config};
+use muxd_setup::config::{Cluster, Config};
 
 /// The ids above this one are of replicas that took over the name of another.
 const NAMED_ID_MAX: u64 = 1_000;

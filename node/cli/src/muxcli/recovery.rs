@@ -10,7 +10,7 @@ use super::sending::confirm;
 use crate::recovery_file::write_recovery_file;
 use mux_proto::mux::v1::{ConfirmRecoveryFileRequest, ResumeClusterRequest};
 use muxd_common::input::shown::line;
-use muxd_replica::init::RecoveryFile;
+use muxd_setup::init::RecoveryFile;
 use serde_json::json as value;
 use std::path::Path;
 use std::time::Duration;

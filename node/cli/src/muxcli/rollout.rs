@@ -7,7 +7,7 @@ use mux_proto::mux::v1::{FrontNodeStatus, MemberInfo};
 use mux_raft::machine::command::COMMAND_FORMAT;
 use muxd_common::input::switch::switch;
 use muxd_front_node::NodeRelease;
-use muxd_replica::kubernetes::ordinal_of;
+use muxd_setup::kubernetes::ordinal_of;
 use std::collections::BTreeMap;
 
 /// The options that the chart's hook passes to `muxcli member want --former`.

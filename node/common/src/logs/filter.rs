@@ -15,6 +15,7 @@ const OWN: [&str; 2] = ["muxd", "mux_raft"];
 const OTHERS: &[&str] = &[
     AUDIT,
     "mux_raft_io",
+    "muxd_access",
     "muxd_api",
     "muxd_cli",
     "muxd_common",
@@ -23,6 +24,7 @@ const OTHERS: &[&str] = &[
     "muxd_proxy",
     "muxd_replica",
     "muxd_server",
+    "muxd_setup",
     "openraft",
     "h2",
     "hyper",

@@ -1,6 +1,6 @@
 //! The Lightning addresses, with their limits and LNURL responses.
 
-use super::sections::{Lnurl, LnurlName};
+use super::{Lnurl, LnurlName};
 use anyhow::anyhow;
 use mux_raft::machine::applications::LightningAddress;
 use mux_raft::types::{ApplicationId, Msat};

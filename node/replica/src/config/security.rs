@@ -1,15 +1,11 @@
-//! The `[security]` section: revoked credentials, client certificates and the source of the seed.
+//! The `[security]` section: revoked credentials, client certificates and the source of the seed. It also carries the
+//! paying nodes, the sources of the definition and the `[monitoring]` section.
 
-use super::join_files::DefinitionSources;
-use super::monitoring::Monitoring;
-use super::paying::{self, PayingNode};
-use super::sections::Config;
-use super::seed_command;
-use muxd_common::config::{FileChecker, Problem};
+use mux_raft::types::NodePubkey;
 use muxd_common::input::count::count;
-use muxd_lightning::keys::ClusterSeed;
+use muxd_front_node::join::JoinFile;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The `[security]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,51 +45,48 @@ impl Default for Security {
     }
 }
 
-impl Security {
-    /// Loads the seed from `seed_command`, or else from `cluster.seed_file`. Blocks until the command exits or times
-    /// out.
-    ///
-    /// # Errors
-    /// A message with the cause, which never contains the seed.
-    pub fn seed(&self, config: &Config) -> Result<ClusterSeed, String> {
-        match self.seed_from_command(config) {
-            Some(seed) => {
-                seed.map_err(|Problem { key, wrong, remedy, .. }| format!("{key}: {wrong}; {remedy}"))
-            }
-            None => ClusterSeed::load(&config.cluster.seed_file).map_err(|error| error.to_string()),
-        }
-    }
+/// A `[[paying_nodes]]` block: a front node through which the cluster may pay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PayingNode {
+    /// The alias of a `[[front_nodes]]` block.
+    pub alias: String,
+    /// Path of an LND macaroon that permits sending, tracking and listing payments.
+    pub macaroon: PathBuf,
+}
 
-    pub(super) fn seed_from_command(&self, config: &Config) -> Option<Result<ClusterSeed, Problem>> {
-        let (program, arguments) = self.seed_command.split_first()?;
-        Some(seed_command::run(program, arguments, &config.dir, seed_command::TIMEOUT))
-    }
+/// What decides whether the configuration or the Raft log takes precedence. `Config` has no fields for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DefinitionSources {
+    /// The join files with `initial = true`. Their nodes are also among the configured ones.
+    pub initial_files: Vec<JoinFile>,
+    /// `cluster.initial_zone`.
+    pub initial_zone: String,
+    /// The number of configured front nodes that come from a join file.
+    pub join_file_count: usize,
+    /// Whether `webhooks.allow` is set, even to an empty list.
+    pub has_webhook_networks: bool,
+    /// `webhooks.proxy`.
+    pub webhook_proxy: Option<crate::egress_proxy::EgressProxy>,
+}
 
-    /// Describes where the seed comes from, for messages.
-    pub fn seed_source(&self, config: &Config) -> String {
-        match self.seed_command.is_empty() {
-            true => config.cluster.seed_file.display().to_string(),
-            false => "from security.seed_command".to_owned(),
-        }
+impl DefinitionSources {
+    pub fn is_initial(&self, node: &NodePubkey) -> bool {
+        self.initial_files.iter().any(|file| file.pubkey == *node)
     }
+}
 
-    pub(super) fn resolve(&mut self, base: &Path) {
-        self.client_ca = self.client_ca.take().map(|path| base.join(path));
-        self.paying_nodes.iter_mut().for_each(|node| node.macaroon = base.join(&node.macaroon));
-    }
+/// The `[monitoring]` section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Monitoring {
+    /// The payment that the cluster must be able to receive, also after losing one of several front nodes.
+    pub min_receivable_sat: u64,
+}
 
-    pub(super) fn check(&self, config: &Config, files: &mut FileChecker) {
-        if let Some(path) = &self.client_ca
-            && let Some(certificates) = files.certificates("security.client_ca", path)
-        {
-            files.warn_of_end("security.client_ca", &certificates);
-        }
-        paying::check(&self.paying_nodes, config, files);
-        let revokes = !self.admin_token || !self.revoked_root_keys.is_empty();
-        if revokes && config.api.auth == super::ApiAuth::None {
-            let wrong = "authentication is disabled, so the revocations in [security] have no effect";
-            files.warnings.push(Problem::new("api.auth", wrong, "use \"macaroon\""));
-        }
+impl Default for Monitoring {
+    fn default() -> Self {
+        Self { min_receivable_sat: 100_000 }
     }
 }
 

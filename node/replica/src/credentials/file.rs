@@ -45,16 +45,16 @@ impl KeyFile {
     }
 
     /// Generates a key that follows a lost one, without an overlap.
-    pub(crate) fn after_lost(number: u32, rng: &mut dyn CryptoRng) -> Self {
+    pub fn after_lost(number: u32, rng: &mut dyn CryptoRng) -> Self {
         Self { number: number.saturating_add(1), ..Self::after(None, rng).finished() }
     }
 
     /// Records the Raft CA. If that is unknown, the one of the former key stays.
-    pub(crate) fn with_raft_ca(self, fingerprint: Option<String>) -> Self {
+    pub fn with_raft_ca(self, fingerprint: Option<String>) -> Self {
         Self { raft_ca: fingerprint.or(self.raft_ca), ..self }
     }
 
-    pub(crate) fn raft_ca(&self) -> Option<&str> {
+    pub fn raft_ca(&self) -> Option<&str> {
         self.raft_ca.as_deref()
     }
 

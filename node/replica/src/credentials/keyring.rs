@@ -114,12 +114,12 @@ impl Keyring {
     }
 
     /// Returns whether the replica has no key besides key 0.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.files.read().iter().all(Option::is_none)
     }
 
     /// Returns the keys that are valid in this phase of the Raft log.
-    pub(crate) fn in_phase(&self, logged: KeyPhase) -> Result<ValidKeys, MissingKey> {
+    pub fn in_phase(&self, logged: KeyPhase) -> Result<ValidKeys, MissingKey> {
         let files = self.files.read();
         let fitting = files.iter().flatten().filter(|loaded| loaded.file.fits(logged));
         let Some(loaded) = fitting.max_by_key(|loaded| rank(loaded)) else {

@@ -5,7 +5,7 @@
 
 use super::core::{HtlcResponse, ResponseAction};
 use super::reasons;
-use crate::certificates::{SECRET_MODE, replace_bytes};
+use crate::atomic_file::{SECRET_MODE, replace_bytes};
 use bytes::Bytes;
 use mux_proto::mux::v1::HtlcRefusal;
 use mux_raft::machine::State;

@@ -5,7 +5,6 @@ use super::format::{Macaroon, keyed};
 use super::identifier::{self, RootKeyId};
 use super::permission::URI;
 use super::{Permission, Refusal, Standard};
-use crate::audit::Credential;
 use crate::credentials::ValidKeys;
 use crate::macaroon::AdminToken;
 use mux_raft::types::ApplicationId;
@@ -44,10 +43,42 @@ pub struct Bakery {
     token: AdminToken,
 }
 
+/// The credential that a caller sent. It is a request extension once the call is admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Credential {
+    None,
+    /// Something that this cluster did not issue.
+    Invalid,
+    AdminToken,
+    /// A macaroon with a valid signature of this root key.
+    Macaroon(u64),
+    /// An application's macaroon with a valid signature of this root key.
+    Application(ApplicationId, u64),
+}
+
+impl Credential {
+    pub fn kind(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Invalid => "invalid",
+            Self::AdminToken => "admin_token",
+            Self::Macaroon(_) | Self::Application(..) => "macaroon",
+        }
+    }
+
+    pub fn root_key(self) -> Option<u64> {
+        if let Self::Macaroon(id) | Self::Application(_, id) = self { Some(id) } else { None }
+    }
+
+    pub fn application(self) -> Option<ApplicationId> {
+        if let Self::Application(id, _) = self { Some(id) } else { None }
+    }
+}
+
 /// The purpose of a root key. Each purpose derives its own keys, so `BakeMacaroon` cannot create a macaroon that spends
 /// or grants budgets, whatever ID and permissions it is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum KeyPurpose {
+pub enum KeyPurpose {
     Ordinary,
     Spending,
     BudgetAdmin,
@@ -61,14 +92,14 @@ impl KeyPurpose {
         if let Self::Application(id) | Self::PayingApplication(id) = self { Some(id) } else { None }
     }
 
-    pub(super) fn credential(self, root_key: u64) -> Credential {
+    pub fn credential(self, root_key: u64) -> Credential {
         self.application().map_or(Credential::Macaroon(root_key), |id| Credential::Application(id, root_key))
     }
 }
 
 /// The permissions of a client whose credential has been verified.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Grant {
+pub enum Grant {
     /// The client sent the admin token.
     Everything,
     These {
@@ -190,12 +221,12 @@ impl Bakery {
     }
 
     /// Returns whether the bytes are a macaroon or the admin token of this cluster.
-    pub(crate) fn has_issued(&self, bytes: &[u8]) -> bool {
+    pub fn has_issued(&self, bytes: &[u8]) -> bool {
         self.identify(bytes) != Credential::Invalid
     }
 
     /// Identifies a credential by its signature alone, even if it is revoked or has expired.
-    pub(super) fn identify(&self, bytes: &[u8]) -> Credential {
+    pub fn identify(&self, bytes: &[u8]) -> Credential {
         if self.token.is(bytes) {
             return Credential::AdminToken;
         }
@@ -203,12 +234,7 @@ impl Bakery {
     }
 
     /// Verifies a macaroon or the admin token for this caller, and returns the permissions that it grants.
-    pub(super) fn verify(
-        &self,
-        bytes: &[u8],
-        caller: &Caller,
-        keys: &dyn RootKeys,
-    ) -> Result<Grant, Refusal> {
+    pub fn verify(&self, bytes: &[u8], caller: &Caller, keys: &dyn RootKeys) -> Result<Grant, Refusal> {
         if self.token.is(bytes) {
             return if keys.is_admin_token_revoked() {
                 Err(Refusal::ADMIN_TOKEN)
@@ -244,12 +270,12 @@ impl Bakery {
 
 impl Grant {
     /// Returns the application to which the credential is restricted.
-    pub(super) fn application(&self) -> Option<ApplicationId> {
+    pub fn application(&self) -> Option<ApplicationId> {
         if let Self::These { purpose, .. } = self { purpose.application() } else { None }
     }
 
     /// Returns the key of the budget from which the credential pays. A `uri` permission never allows paying.
-    pub(super) fn spending_key(&self) -> Option<u64> {
+    pub fn spending_key(&self) -> Option<u64> {
         match self {
             Self::These { root_key, purpose: KeyPurpose::Spending, .. } => Some(*root_key),
             Self::These { purpose: KeyPurpose::PayingApplication(id), permissions, .. } => permissions
@@ -261,7 +287,7 @@ impl Grant {
     }
 
     /// Checks that the client has all permissions in `needs`, or the `uri` permission for `call`.
-    pub(super) fn check<'a>(
+    pub fn check<'a>(
         &self,
         needs: impl IntoIterator<Item = (&'a str, &'a str)>,
         call: &str,

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The entity of a permission for a single RPC. The action is then the RPC's path.
-pub(super) const URI: &str = "uri";
+pub const URI: &str = "uri";
 
 /// A permission for an action on an entity, or for a single RPC.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

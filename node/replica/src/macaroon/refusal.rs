@@ -2,7 +2,6 @@
 
 use super::format::Malformed;
 use super::identifier::IdentifierError;
-use super::methods::ErrorStyle;
 use tonic::Status;
 
 const ADMIN_TOKEN_DISABLED: &str = "the admin token (admin.macaroon) is disabled by security.admin_token: send a \
@@ -13,6 +12,15 @@ const UNKNOWN_APPLICATION: &str = "this cluster does not know the macaroon's app
 
 const FOREIGN_OR_ROTATED: &str = "this macaroon was not issued by this cluster, or is from before a rotation of its \
                                   credential key: get a new one";
+
+/// The style of the status codes and messages with which a call is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorStyle {
+    /// LND's errors, which LND's clients expect.
+    Lnd,
+    /// The multiplexer's own errors.
+    Own,
+}
 
 /// The reason why a call's macaroon is refused. The messages mirror LND's, because LND's clients match on them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,15 +68,15 @@ impl Refusal {
     pub(super) const ADMIN_TOKEN: Self = Self::Unreadable(ADMIN_TOKEN_DISABLED);
 
     /// The refusal of an application's macaroon that a restore has lost.
-    pub(super) const LOST_APPLICATION: Self = Self::Unreadable(UNKNOWN_APPLICATION);
+    pub const LOST_APPLICATION: Self = Self::Unreadable(UNKNOWN_APPLICATION);
 
     /// The refusal of an open call whose credential key has been retired.
-    pub(super) fn retired(style: ErrorStyle) -> Self {
+    pub fn retired(style: ErrorStyle) -> Self {
         Self::Foreign.after_rotation(style)
     }
 
     /// Returns the refusal in a cluster that has rotated its credential key. It cannot recognize a retired credential.
-    pub(super) fn after_rotation(self, style: ErrorStyle) -> Self {
+    pub fn after_rotation(self, style: ErrorStyle) -> Self {
         match (style, self.reason()) {
             (ErrorStyle::Own, "foreign" | "malformed") => Self::Unreadable(FOREIGN_OR_ROTATED),
             _ => self,
@@ -95,7 +103,7 @@ impl Refusal {
         }
     }
 
-    pub(super) fn status(&self, style: ErrorStyle) -> Status {
+    pub fn status(&self, style: ErrorStyle) -> Status {
         match (style, self) {
             // LND returns plain Go errors, which gRPC reports as UNKNOWN.
             (ErrorStyle::Lnd, refusal) => Status::unknown(refusal.to_string()),

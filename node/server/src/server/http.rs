@@ -13,7 +13,7 @@ use axum::routing::get;
 use metrics_exporter_prometheus::PrometheusHandle;
 use muxd_api::handlers::alarms::AlarmGauge;
 use muxd_common::http::{ClientAddress, metrics_page};
-use muxd_replica::config::Metrics;
+use muxd_setup::config::Metrics;
 use std::sync::Arc;
 
 /// The variable with which the chart leaves the access to the metrics to its `NetworkPolicy`.

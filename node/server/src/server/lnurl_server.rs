@@ -3,8 +3,8 @@
 use super::HttpServer;
 use super::run::{RunError, bind};
 use mux_raft::clock::Clock;
-use muxd_replica::config::Config;
 use muxd_replica::lnurl::{self, Issuer, Payees};
+use muxd_setup::config::Config;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::network::ServerTls;
 use muxd_front_node::{CertificateSource, FrontNodeConfig, PinnedCertificates};
 use muxd_replica::joined::reference::file_of;
-use muxd_replica::telemetry::{CertificateFile, ExpiryMonitor};
+use muxd_setup::certificates::{CertificateFile, ExpiryMonitor};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};

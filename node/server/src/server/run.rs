@@ -23,14 +23,15 @@ use muxd_common::tls::read_client_ca;
 use muxd_front_node::{ClientIdentity, TlsNet, VerifiedNodes};
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::NodeWiring;
-use muxd_replica::certificates::{CertificateInstaller, CertificateStore, Listeners, TlsFiles};
-use muxd_replica::config::{Config, DataDirOwner, Security};
+use muxd_replica::config::Security;
 use muxd_replica::definition::{self, DefinitionGauges};
-use muxd_replica::founding_order::{ENDED, has_ended};
 use muxd_replica::joined::{JoinedMacaroons, JoinedNet};
-use muxd_replica::kubernetes::{self, BootstrapRecord};
 use muxd_replica::shutdown::{self, step};
 use muxd_replica::telemetry::{self, EXIT_FATAL};
+use muxd_setup::certificates::{CertificateInstaller, CertificateStore, Listeners, TlsFiles};
+use muxd_setup::config::{Config, DataDirOwner};
+use muxd_setup::founding_order::{ENDED, has_ended};
+use muxd_setup::kubernetes::{self, BootstrapRecord};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -213,7 +214,7 @@ async fn load_keys(config: &Config, security: &Security) -> Result<ClusterKeys, 
     // A secret store can be down for a while, and supervisors do not restart a replica after a configuration error.
     let failed = if security.seed_command.is_empty() { RunError::Config } else { RunError::Fatal };
     let (config, security) = (config.clone(), security.clone());
-    let load = move || security.seed(&config).map(|seed| ClusterKeys::derive(&seed));
+    let load = move || config.seed(&security).map(|seed| ClusterKeys::derive(&seed));
     let keys = tokio::task::spawn_blocking(load).await.map_err(|error| RunError::Fatal(error.to_string()))?;
     keys.map_err(failed)
 }

@@ -8,12 +8,12 @@ use mux_raft::text_file::read_pem;
 use muxd_front_node::{EndpointConfig, FrontNodeConfig};
 use muxd_lightning::keys::ClusterKeys;
 use muxd_lightning::keys::policy_version;
-use muxd_replica::certificates::TlsFiles;
-use muxd_replica::config::{Config, FrontNode, Security, Webhooks};
-use muxd_replica::founding_order::{ENDED, founding};
+use muxd_replica::config::Security;
 use muxd_replica::link::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
-use muxd_replica::telemetry::CertificateFile;
 use muxd_replica::webhook::{self, AllowedNetworks, DeliveryPolicy, Sender, SystemNetwork};
+use muxd_setup::certificates::{CertificateFile, TlsFiles};
+use muxd_setup::config::{Config, FrontNode, Webhooks};
+use muxd_setup::founding_order::{ENDED, founding};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -81,7 +81,7 @@ pub(super) fn links(config: &Config, keys: &ClusterKeys) -> LinksConfig {
 }
 
 fn front_node(node: &FrontNode, scid: u64) -> FrontNodeConfig {
-    let endpoint = |endpoint: &muxd_replica::config::Endpoint| EndpointConfig {
+    let endpoint = |endpoint: &muxd_setup::config::Endpoint| EndpointConfig {
         address: endpoint.address.clone(),
         tls_cert: endpoint.tls_cert.clone().into(),
     };

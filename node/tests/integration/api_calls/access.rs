@@ -83,7 +83,7 @@ async fn reflection_lists_the_services() {
         panic!("{answer:?}")
     };
     let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
-    let served = muxd_replica::rpc::RPCS.iter().map(|rpc| rpc.name().split_once('/').unwrap().0);
+    let served = muxd_access::rpc::RPCS.iter().map(|rpc| rpc.name().split_once('/').unwrap().0);
     for name in served.chain(["grpc.health.v1.Health"]) {
         assert!(names.contains(&name), "{name} is not in {names:?}");
     }

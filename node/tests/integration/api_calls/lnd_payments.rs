@@ -136,7 +136,7 @@ async fn tracking_waits_for_a_send_that_another_replica_may_be_starting() {
         fee_limit_msat: Msat::ZERO,
         timeout_ms: 0,
     };
-    let attempt = Err(Failure { reason: FailureReason::NoRoute, detail: String::new() });
+    let attempt = Err(Failure::new(FailureReason::NoRoute, String::new()));
     run(SendingCommand::Start { payment, follows: 0, attempt });
     let update = tracking.await.unwrap().into_inner().message().await.unwrap().unwrap();
     assert_eq!((update.payment_index, update.value_msat), (1, 5));

@@ -2,7 +2,7 @@
 
 use super::server::{Server, ServerOptions};
 use bytes::{BufMut as _, Bytes};
-use muxd_replica::rpc;
+use muxd_access::rpc;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 use std::collections::{BTreeMap, BTreeSet};

@@ -226,7 +226,7 @@ async fn a_payment_is_redelivered_only_to_a_webhook_that_receives_it() {
             fee_limit_msat: Msat(10),
             timeout_ms: 0,
         };
-        let attempt = Err(Failure { reason: FailureReason::NoRoute, detail: "no route".into() });
+        let attempt = Err(Failure::new(FailureReason::NoRoute, "no route"));
         server.run(Command::Sending(Box::new(SendingCommand::Start { payment, follows: 0, attempt })));
     }
     let (hash, told) = (PaymentHash([1; 32]), DeliveryCursor::all_until(4));

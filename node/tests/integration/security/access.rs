@@ -2,7 +2,7 @@
 
 use super::{CONFIG, SingleReplica};
 use crate::process_support::until;
-use muxd_replica::init::{ClusterPlan, write_cluster};
+use muxd_setup::init::{ClusterPlan, write_cluster};
 use serde_json::json;
 use std::fs;
 

@@ -1,6 +1,6 @@
 //! Reads `cases.txt`, which describes its own format.
 
-use muxd_replica::rpc::{self, ApplicationAccess, RPCS, Rpc};
+use muxd_access::rpc::{self, ApplicationAccess, RPCS, Rpc};
 
 pub(super) struct Case {
     pub(super) rpc: &'static Rpc,

@@ -11,7 +11,7 @@ use mux_testbed::cluster::{SmallVolumes, until};
 use mux_testbed::ledger::PaymentOutcome;
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use mux_testbed::payer::PaymentPlan;
-use muxd_replica::rpc::ApplicationAccess;
+use muxd_access::rpc::ApplicationAccess;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};

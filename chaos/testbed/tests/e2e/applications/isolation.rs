@@ -10,7 +10,7 @@ use mux_proto::mux::v1::{InvoiceState, Settings};
 use mux_raft::machine::applications::Privilege;
 use mux_testbed::cluster::{ports, until};
 use mux_testbed::receiver::{DeliveryFault, Receiver};
-use muxd_replica::rpc::{ApplicationAccess, RPCS};
+use muxd_access::rpc::{ApplicationAccess, RPCS};
 use parking_lot::Mutex;
 use serde_json::json;
 

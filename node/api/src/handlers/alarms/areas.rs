@@ -3,7 +3,7 @@
 use super::catalogue::{Area, Entry, Label, Need, Source};
 use super::facts::{Check, ClusterFacts, Condition, ProbedNode, ProxyProbe, ReplicaFacts, Reports};
 use super::finding::Finding;
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
 use mux_proto::mux::v1::GetOverviewResponse;
 
 const MINUTE: u64 = 60;

@@ -4,8 +4,9 @@ use super::areas::{self, backups, disks, offers};
 use super::catalogue::Severity;
 use super::facts::{Check, ClusterFacts, ProbedNode, ProxyProbe, ReplicaFacts, Reports};
 use super::finding::Finding;
-use crate::handlers::console::{RESPONSE_TIMEOUT, get_overview};
-use crate::handlers::context::Context;
+use super::overview::get_overview;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::replicas::RESPONSE_TIMEOUT;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1::RelayResponse;
 use mux_proto::mux::v1::{FirewallStatus, GetOverviewResponse};
@@ -62,7 +63,7 @@ pub(in crate::handlers) fn add_own_findings(context: &Context, report: &mut Rela
 
 /// Adds the disks, the last backup and the findings of the whole cluster, and returns those findings. `members` is the
 /// leader's view.
-pub(in crate::handlers) async fn add_findings(
+pub(super) async fn add_findings(
     context: &Context,
     overview: &mut GetOverviewResponse,
     reports: &Reports,

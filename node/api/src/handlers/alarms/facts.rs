@@ -1,7 +1,7 @@
 //! The kinds of checks, and their inputs.
 
 use super::finding::Finding;
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
 use mux_proto::mux::raft::v1::RelayResponse;
 use mux_proto::mux::v1::{ChannelSlots, GetOverviewResponse};
 use mux_raft::consensus::HandshakeFailure;

@@ -110,9 +110,9 @@ impl Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::handlers::alarms::AlarmHistory;
     use crate::handlers::alarms::areas::configuration::{VERSIONS_DIFFER, ZONES_UNSET};
     use crate::handlers::alarms::areas::replicas;
+    use crate::handlers::shared::alarm_history::AlarmHistory;
 
     #[test]
     fn an_expected_finding_is_unchecked() {

@@ -4,8 +4,8 @@
 use super::catalogue::{Entry, Label};
 use super::collect::confirmed_overview;
 use super::finding::Finding;
-use crate::handlers::context::Context;
-use crate::handlers::front_nodes::follow_configuration;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::left_nodes::follow_configuration;
 use mux_proto::mux::v1::GetOverviewResponse;
 use mux_raft::types::ReplicaId;
 use muxd_common::task;
@@ -76,7 +76,7 @@ async fn run(context: Arc<Context>, gauge: Arc<AlarmGauge>) {
     loop {
         let (overview, findings) = confirmed_overview(&context).await;
         let term = raft.borrow().term;
-        series.update(&findings, &overview, (id, term), context.wiring.clock.monotonic());
+        series.update(&findings, &overview, id, term, context.wiring.clock.monotonic());
         let text = series.to_text();
         *gauge.text.lock() = text;
         metrics::counter!("mux_alarm_checks_total").increment(1);
@@ -102,7 +102,8 @@ impl Series {
         &mut self,
         findings: &[Finding],
         overview: &GetOverviewResponse,
-        (id, term): (ReplicaId, u64),
+        id: ReplicaId,
+        term: u64,
         now: Duration,
     ) {
         // A replica that is catching up has a quorum, but an old state.
@@ -157,7 +158,7 @@ mod tests {
         let leader =
             ReplicaOverview { id: 1, leader: term > 0, reachable: true, ready: true, ..Default::default() };
         let overview = GetOverviewResponse { quorum: term > 0, replicas: vec![leader], ..Default::default() };
-        series.update(findings, &overview, (1, term), Duration::from_secs(secs));
+        series.update(findings, &overview, 1, term, Duration::from_secs(secs));
         series.to_text().lines().skip(2).map(str::to_owned).collect()
     }
 
@@ -181,7 +182,7 @@ mod tests {
         let replicas = vec![ReplicaOverview { id: 1, reachable: true, ..Default::default() }];
         let overview = GetOverviewResponse { quorum: true, replicas, ..Default::default() };
         let mut series = Series::default();
-        series.update(&[clocks::TIME_WRONG.raise(String::new())], &overview, (1, 1), Duration::ZERO);
+        series.update(&[clocks::TIME_WRONG.raise(String::new())], &overview, 1, 1, Duration::ZERO);
         assert!(series.to_text().ends_with(",isolated=\"true\"} 1\n"), "{}", series.to_text());
     }
 

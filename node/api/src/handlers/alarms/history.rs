@@ -1,84 +1,11 @@
-//! What a replica remembers from one run of the checks to the next, to tell a routine procedure from a fault.
+//! Compares the findings with those of earlier runs of the checks, to tell a routine procedure from a fault.
 
 use super::catalogue::{Entry, Severity};
 use super::finding::Finding;
-use mux_proto::mux::v1::ReplicaOverview;
-use mux_raft::types::ReplicaId;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::handlers::shared::alarm_history::{AlarmHistory, Sighting};
 use std::time::Duration;
 
-/// The time after a replica's start in which a run of the checks may still have facts from before it.
-const START_MARGIN: Duration = Duration::from_secs(2);
-
-/// The time that a new voter has to apply the rest of the log, and to fetch the macaroons that it names.
-const JOIN_MARGIN: Duration = Duration::from_secs(30);
-
-#[derive(Debug)]
-struct Sighting {
-    /// The entry's stated time, for which the finding is also remembered after its end.
-    stated: Duration,
-    last: Duration,
-    /// How long the finding has lasted without interruption.
-    age: Duration,
-    /// Includes its earlier occurrences.
-    total: Duration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Restart {
-    Stopped,
-    /// A new process called at this time, but has not been ready yet.
-    Started(Duration),
-}
-
-/// Times are relative to an arbitrary start.
-#[derive(Debug, Default)]
-pub(in crate::handlers) struct AlarmHistory {
-    /// The recent findings, by their name and subject.
-    sightings: BTreeMap<String, Sighting>,
-    reviewed_at: Duration,
-    restarts: BTreeMap<ReplicaId, Restart>,
-    /// When this replica last saw that it was not a voter.
-    learner_at: Option<Duration>,
-}
-
 impl AlarmHistory {
-    /// Records that a replica has called, and whether it is shutting down.
-    pub(in crate::handlers) fn heard(&mut self, id: ReplicaId, is_stopping: bool, now: Duration) {
-        if is_stopping {
-            self.restarts.insert(id, Restart::Stopped);
-        } else if self.is_stopped(id) {
-            self.started(id, now);
-        }
-    }
-
-    pub(super) fn started(&mut self, id: ReplicaId, now: Duration) {
-        self.restarts.insert(id, Restart::Started(now));
-    }
-
-    pub(in crate::handlers) fn is_stopped(&self, id: ReplicaId) -> bool {
-        self.restarts.get(&id) == Some(&Restart::Stopped)
-    }
-
-    /// Records this replica's role, and returns whether it is a learner or has only just been promoted.
-    pub(super) fn is_joining(&mut self, is_voter: bool, now: Duration) -> bool {
-        if !is_voter {
-            self.learner_at = Some(now);
-        }
-        self.learner_at.is_some_and(|at| now < at + JOIN_MARGIN)
-    }
-
-    /// Returns the replicas that are restarting. One that is ready, or has crashed after its start, no longer is.
-    pub(super) fn restarting(&mut self, replicas: &[ReplicaOverview], now: Duration) -> BTreeSet<ReplicaId> {
-        self.restarts.retain(|id, restart| {
-            replicas.iter().find(|replica| replica.id == *id).is_some_and(|replica| match *restart {
-                Restart::Stopped => true,
-                Restart::Started(at) => now < at + START_MARGIN || (replica.reachable && !replica.ready),
-            })
-        });
-        self.restarts.keys().copied().collect()
-    }
-
     /// Sets the age of all current findings, and lowers the expected ones until they have lasted for their stated time.
     /// The occurrences add up, so that a loop of graceful restarts becomes an alarm.
     pub(super) fn review(&mut self, findings: &mut [Finding], now: Duration) {
@@ -111,6 +38,7 @@ impl AlarmHistory {
 mod tests {
     use super::*;
     use crate::handlers::alarms::areas::replicas::REPLICA_MISSING;
+    use mux_proto::mux::v1::ReplicaOverview;
 
     #[test]
     fn an_expected_finding_becomes_an_alarm_after_its_stated_time_and_a_fault_at_once() {

@@ -2,10 +2,10 @@
 //! request.
 
 use super::error::{LndError, bytes_32};
-use crate::handlers::RpcResult;
-use crate::handlers::add_invoice::{CreatedInvoice, InvoiceParams, PreimageSource};
-use crate::handlers::context::{Context, deadline};
-use crate::handlers::view::bytes;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::add_invoice::{CreatedInvoice, InvoiceParams, PreimageSource};
+use crate::handlers::shared::context::{Context, deadline};
+use crate::handlers::shared::view::bytes;
 use bitcoin::base58;
 use bytes::Bytes;
 use mux_proto::{invoicesrpc, lnrpc};

@@ -1,8 +1,8 @@
 //! Reports the total channel balance of the front nodes, or what one application has contributed to it.
 
-use super::relay::with_missing;
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::relay::with_missing;
 use mux_proto::lnrpc;
 use mux_raft::machine::ScopedState;
 use mux_raft::machine::model::InvoiceState;

@@ -1,9 +1,9 @@
 //! Streams new blocks. They come from the replicated state, so the stream survives the failure of a front node.
 
-use super::{info, relay};
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
-use crate::handlers::view::bytes;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::relay;
+use crate::handlers::shared::view::{best_tip, bytes};
 use mux_proto::chainrpc::BlockEpoch;
 use mux_proto::chainrpc::{GetBlockHashRequest, GetBlockHashResponse};
 use muxd_common::task;
@@ -32,7 +32,7 @@ async fn deliver(
     loop {
         applied.mark_unchanged();
         let tip = context
-            .read_cluster(info::best_tip)
+            .read_cluster(best_tip)
             .filter(|tip| tip.hash != [0; 32])
             .map(|tip| BlockEpoch { hash: bytes(&tip.hash), height: tip.height });
         let next = match (tip, &last) {

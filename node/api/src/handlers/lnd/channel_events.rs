@@ -3,15 +3,13 @@
 //! All subscribers share one stream per front node, which is always read. A slow subscriber could otherwise block the
 //! connection that also carries the front node's HTLCs.
 
-use super::relay;
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::{RpcResult, relay};
 use mux_proto::lnrpc::ChannelEventUpdate;
 use mux_raft::types::{NodePubkey, Scope};
 use muxd_common::task;
 use muxd_front_node::{LndClient, LndError, Refusal};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +28,6 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 type Event = Result<ChannelEventUpdate, Status>;
 pub(super) type ChannelEventStream = ReceiverStream<Event>;
-
-/// The sender of the shared events. It exists while there are subscribers.
-#[derive(Default)]
-pub(super) struct ChannelEvents(Mutex<Option<broadcast::Sender<Event>>>);
 
 fn shared_events(context: &Arc<Context>) -> broadcast::Receiver<Event> {
     let mut shared = context.relay.channel_events.0.lock();

@@ -1,9 +1,9 @@
 //! Reports the channels, peers and fees of the front nodes as those of the virtual node. An application gets
 //! empty lists.
 
-use super::relay::{first, merged, merged_or};
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::relay::{first, merged, merged_or};
 use mux_proto::lnrpc::{
     ClosedChannelsRequest, ClosedChannelsResponse, EstimateFeeRequest, EstimateFeeResponse,
     FeeReportResponse, ListChannelsRequest, ListChannelsResponse, ListPeersRequest, ListPeersResponse,

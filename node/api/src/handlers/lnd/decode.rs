@@ -2,7 +2,7 @@
 
 use super::bech32;
 use super::error::LndError;
-use crate::handlers::view::bytes;
+use crate::handlers::shared::view::bytes;
 use bytes::Bytes;
 use lightning_invoice::RawBolt11Invoice;
 use mux_proto::lnrpc;

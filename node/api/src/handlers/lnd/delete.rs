@@ -2,12 +2,12 @@
 
 use super::error::{LndError, bytes_32, from_hex};
 use super::view;
-use crate::handlers::RpcResult;
-use crate::handlers::context::{Context, deadline};
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::{Context, deadline};
 use mux_proto::lnrpc;
 use mux_raft::machine::Command;
 use mux_raft::types::PaymentHash;
-use muxd_replica::audit;
+use muxd_access::audit;
 use tonic::{Request, Response, Status};
 
 pub(super) async fn delete_canceled_invoice(

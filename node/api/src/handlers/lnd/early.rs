@@ -4,16 +4,16 @@
 //! decision once its copy of the Raft log does, or once the invoice is final, because a receipt travels with the settle.
 //! Until then, the invoice is shown as without the setting.
 
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::lnd_state::CopyChecks;
 use futures::future::{BoxFuture, FutureExt as _};
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::{LogIndex, PaymentHash};
 use muxd_common::task;
 use muxd_replica::link::{FenceView, FrontNodeView, JournalView, Links, is_copied};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 /// The longest check of the copies. A caller waits for at most two: the one that is running, and the next.
@@ -21,15 +21,6 @@ const CHECK_MAX: Duration = Duration::from_millis(1_500);
 
 /// The pause before the proxies are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// Lets all callers on a replica share their checks of the copies.
-#[derive(Default)]
-pub(in crate::handlers) struct CopyChecks {
-    /// The highest `settle_index` that may be reported without a wait.
-    released: AtomicU64,
-    failures: AtomicU64,
-    turn: Mutex<()>,
-}
 
 impl CopyChecks {
     fn is_released(&self, settle_index: u64) -> bool {

@@ -3,8 +3,8 @@
 //! An error names the front nodes only if the call is harmless there. A payment or a deposit at a front node bypasses
 //! the ledger, and some calls would break the cluster's guarantees.
 
-use crate::handlers::context::Context;
-use muxd_replica::rpc::{self, LND_PACKAGES};
+use crate::handlers::shared::context::Context;
+use muxd_access::rpc::{self, LND_PACKAGES};
 use tonic::Status;
 
 /// The longest method name that is echoed in the error, in bytes.

@@ -3,7 +3,7 @@
 //! Errors that LND does not have (no quorum, an unknown outcome, a reused idempotency key) keep the codes of
 //! [`ApiError`].
 
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::error::ApiError;
 use mux_raft::machine::Rejection;
 use mux_raft::machine::model::InvoiceState;
 use tonic::{Code, Status};

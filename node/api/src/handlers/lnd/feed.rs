@@ -6,9 +6,12 @@
 //! from the state and the archive.
 
 use super::view::{self, InvoiceWithParts};
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
-use crate::handlers::events::next_events;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::events::next_events;
+use crate::handlers::shared::lnd_state::{
+    IndexedInvoice, InvoiceCache, InvoiceChange, InvoiceEventFeed, InvoiceIndexes, Subscribers,
+};
 use mux_proto::lnrpc;
 use mux_proto::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
@@ -16,8 +19,8 @@ use mux_raft::machine::State;
 use mux_raft::machine::model::{Event, Invoice, InvoiceState};
 use mux_raft::types::{PaymentHash, Scope};
 use muxd_common::task;
-use parking_lot::{Mutex, RwLock};
-use std::collections::{HashMap, VecDeque};
+use parking_lot::RwLock;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -33,12 +36,6 @@ const CHANGES_QUEUED_MAX: usize = 32;
 
 /// Delay before a failed read of events is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct InvoiceIndexes {
-    pub(super) added: u64,
-    pub(super) settled: u64,
-}
 
 impl InvoiceIndexes {
     /// Returns the highest add index and settle index assigned so far.
@@ -89,44 +86,6 @@ impl IndexKind {
 /// Returns the log time at which the invoice got its `settle_index`. A higher `settle_index` never has an earlier time.
 pub(super) fn indexed_at_ms(state: &State, invoice: &Invoice) -> u64 {
     state.receiving.settled_early_at_ms(invoice).unwrap_or(invoice.finalized_at_ms)
-}
-
-/// An invoice with its position in the add index or the settle index.
-#[derive(Clone, Debug)]
-pub(super) struct IndexedInvoice {
-    pub(super) number: u64,
-    /// The log time at which the invoice got its index.
-    pub(super) since_ms: u64,
-    /// The message for subscribers, or `None` if they skip this invoice.
-    pub(super) invoice: Option<Arc<lnrpc::Invoice>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct InvoiceChange {
-    pub(super) sequence: u64,
-    pub(super) state: InvoiceState,
-}
-
-/// The subscribers, latest indexes and invoice caches of the shared event reader.
-#[derive(Default)]
-pub(in crate::handlers) struct InvoiceEventFeed {
-    listeners: Mutex<Subscribers>,
-    reached: watch::Sender<InvoiceIndexes>,
-    added: RwLock<InvoiceCache>,
-    settled: RwLock<InvoiceCache>,
-}
-
-#[derive(Default)]
-struct Subscribers {
-    is_reading: bool,
-    single: HashMap<PaymentHash, Vec<mpsc::Sender<InvoiceChange>>>,
-}
-
-/// A cache of all invoices whose index is greater than `after`.
-#[derive(Default)]
-struct InvoiceCache {
-    after: u64,
-    invoices: VecDeque<IndexedInvoice>,
 }
 
 impl InvoiceCache {
@@ -203,12 +162,13 @@ impl InvoiceEventFeed {
     pub(super) async fn page(
         context: &Arc<Context>,
         kind: IndexKind,
-        (after, until): (u64, u64),
+        after: u64,
+        until: u64,
     ) -> Result<Vec<IndexedInvoice>, ApiError> {
         let recent = context.feed.recent(kind).read().between(after, until);
         match recent {
             Some(recent) => Ok(recent),
-            None => Ok(convert(context, kind, find_reportable(context, kind, (after, until)).await?).await),
+            None => Ok(convert(context, kind, find_reportable(context, kind, after, until).await?).await),
         }
     }
 
@@ -217,9 +177,10 @@ impl InvoiceEventFeed {
     pub(super) async fn backlog(
         context: &Arc<Context>,
         kind: IndexKind,
-        range: (u64, u64),
+        after: u64,
+        until: u64,
     ) -> Result<Vec<IndexedInvoice>, ApiError> {
-        let found = find_reportable(context, kind, range).await?;
+        let found = find_reportable(context, kind, after, until).await?;
         let is_sent = |found: &FoundInvoice| {
             let state = found.invoice.state;
             state == InvoiceState::Open || (state.is_decided() && !view::is_lost(context, found))
@@ -268,7 +229,7 @@ impl InvoiceEventFeed {
                 feed.recent(kind).write().forget(now);
                 continue;
             }
-            let found = find(context, kind, (before, now), RECENT_MAX).await?;
+            let found = find(context, kind, before, now, RECENT_MAX).await?;
             // Only the subscribers of the settle index wait for a journal, each with its own reads.
             if kind == IndexKind::Settled && found.iter().any(|one| one.is_withheld) {
                 feed.recent(kind).write().forget(now);
@@ -360,10 +321,11 @@ async fn convert(context: &Context, kind: IndexKind, found: Vec<InvoiceWithParts
 async fn find_reportable(
     context: &Arc<Context>,
     kind: IndexKind,
-    range: (u64, u64),
+    after: u64,
+    until: u64,
 ) -> Result<Vec<InvoiceWithParts>, ApiError> {
     loop {
-        let mut found = find(context, kind, range, PAGE).await?;
+        let mut found = find(context, kind, after, until, PAGE).await?;
         let first_withheld = found.iter().position(|one| kind == IndexKind::Settled && one.is_withheld);
         if first_withheld != Some(0) {
             found.truncate(first_withheld.unwrap_or(PAGE));
@@ -376,7 +338,8 @@ async fn find_reportable(
 async fn find(
     context: &Arc<Context>,
     kind: IndexKind,
-    (after, until): (u64, u64),
+    after: u64,
+    until: u64,
     limit: usize,
 ) -> Result<Vec<InvoiceWithParts>, ApiError> {
     let order = match kind {

@@ -1,8 +1,8 @@
 //! Looks up nodes and channels in the front nodes' graphs.
 
-use super::{info, relay};
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
+use super::info;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::{RpcResult, relay};
 use mux_proto::lnrpc::{ChanInfoRequest, ChannelEdge, LightningNode, NodeInfo, NodeInfoRequest};
 use tonic::Response;
 

@@ -1,7 +1,7 @@
 //! Converts the HTLCs of an invoice to LND's `InvoiceHTLC` messages.
 
 use super::view::{InvoiceWithParts, seconds};
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
 use bytes::Bytes;
 use mux_proto::lnrpc::{InvoiceHtlc, InvoiceHtlcState};
 use mux_raft::archive::FoundInvoice;
@@ -24,12 +24,12 @@ pub(super) fn htlcs(context: &Context, shown: &InvoiceWithParts, is_settled: boo
         };
         let recorded = parts.iter().find(|part| part.key == htlc.key).cloned();
         let resolved_ms = if state == InvoiceHtlcState::Accepted { 0 } else { resolved_ms };
-        message(context, found, recorded.unwrap_or_else(|| unrecorded(set, htlc)), (state, resolved_ms))
+        message(context, found, recorded.unwrap_or_else(|| unrecorded(set, htlc)), state, resolved_ms)
     };
     let failed = |part: &Part| {
         let failed_at_ms =
             part.failed_at_ms.filter(|_| found.htlcs.iter().all(|htlc| htlc.key != part.key))?;
-        Some(message(context, found, part.clone(), (InvoiceHtlcState::Canceled, failed_at_ms)))
+        Some(message(context, found, part.clone(), InvoiceHtlcState::Canceled, failed_at_ms))
     };
     let in_set = found.invoice.set.iter().flat_map(|set| found.htlcs.iter().map(move |htlc| (set, htlc)));
     let mut htlcs: Vec<_> = in_set.map(of_set).chain(parts.iter().filter_map(failed)).collect();
@@ -55,7 +55,8 @@ fn message(
     context: &Context,
     found: &FoundInvoice,
     part: Part,
-    (state, resolved_ms): (InvoiceHtlcState, LogTimeMs),
+    state: InvoiceHtlcState,
+    resolved_ms: LogTimeMs,
 ) -> InvoiceHtlc {
     let height = |height: u32| i32::try_from(height).unwrap_or(i32::MAX);
     let custom_channel_data = custom_channel_data(context, found, &part);

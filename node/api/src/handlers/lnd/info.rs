@@ -2,10 +2,9 @@
 
 use super::decode::feature;
 use super::version;
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::view::best_tip;
 use mux_proto::lnrpc;
-use mux_raft::machine::State;
-use mux_raft::machine::model::Tip;
 use muxd_lightning::keys::Network;
 use muxd_replica::link::ChannelSums;
 
@@ -58,12 +57,4 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
         wallet_synced: is_synced,
         graph_cache_status: lnrpc::GraphCacheStatus::Disabled as i32,
     }
-}
-
-/// Returns the highest chain tip among the front nodes whose height is plausible.
-pub(in crate::handlers) fn best_tip(state: &State) -> Option<Tip> {
-    let tips =
-        state.cluster.front_nodes().filter(|front| !front.height_flagged).filter_map(|front| front.tip);
-    // A Core Lightning node may not know the hash of its tip.
-    tips.max_by_key(|tip| (tip.height, tip.hash != [0; 32]))
 }

@@ -7,10 +7,11 @@
 //! This differs from LND, which reports only the settlements of later invoices, so that its subscribers miss the late
 //! payment of an earlier invoice.
 
-use super::feed::{IndexKind, IndexedInvoice, InvoiceEventFeed, InvoiceIndexes, indexed_at_ms};
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
+use super::feed::{IndexKind, indexed_at_ms};
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::lnd_state::{IndexedInvoice, InvoiceEventFeed, InvoiceIndexes};
 use mux_proto::lnrpc;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use muxd_common::task;
@@ -259,15 +260,15 @@ impl IndexCursor {
     /// Returns the log time at which the next invoice got its index, or `None` if there is no invoice up to `until`.
     async fn next_at(&mut self, context: &Arc<Context>, until: u64) -> Result<Option<u64>, ApiError> {
         while self.ready.is_empty() && self.at < until {
-            let range = (self.at, if self.at < self.old { until.min(self.old) } else { until });
+            let end = if self.at < self.old { until.min(self.old) } else { until };
             self.ready = if self.at < self.old {
-                InvoiceEventFeed::backlog(context, self.kind, range).await?.into()
+                InvoiceEventFeed::backlog(context, self.kind, self.at, end).await?.into()
             } else {
-                InvoiceEventFeed::page(context, self.kind, range).await?.into()
+                InvoiceEventFeed::page(context, self.kind, self.at, end).await?.into()
             };
             if self.ready.is_empty() {
                 // Skip the indexes of invoices that are no longer stored, or belong to others.
-                self.at = range.1;
+                self.at = end;
             }
         }
         Ok(self.ready.front().map(|next| next.since_ms))

@@ -3,8 +3,8 @@
 
 use super::error::LndError;
 use super::view;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;

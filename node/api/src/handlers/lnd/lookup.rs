@@ -2,9 +2,9 @@
 
 use super::error::{LndError, bytes_32, from_hex};
 use super::{resolution, view};
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
 use mux_proto::invoicesrpc::lookup_invoice_msg::InvoiceRef;
 use mux_proto::{invoicesrpc, lnrpc};
 use mux_raft::archive::{InvoiceOrder, InvoicePage};

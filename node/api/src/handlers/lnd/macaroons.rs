@@ -1,19 +1,17 @@
 //! The parts of LND's macaroon calls that read and write the replicated state. The remaining logic is in [`calls`].
 
 use super::error::LndError;
-use crate::handlers::RpcResult;
-use crate::handlers::context::{Context, deadline};
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::{Context, deadline};
+use crate::handlers::shared::error::ApiError;
 use mux_proto::lnrpc;
 use mux_raft::machine::applications::{ApplicationCommand, NewRootKey, PERMISSION_BYTES_MAX};
 use mux_raft::machine::{Command, State};
 use mux_raft::network::InboundConnectionInfo;
 use mux_raft::types::ApplicationId;
-use muxd_replica::audit;
-use muxd_replica::macaroon::{
-    AdmissionKeys, ApplicationCaller, Bakery, Caller, CallerAddress, REVOCATION_LEASE, Refusal, RootKeys,
-    calls,
-};
+use muxd_access::audit;
+use muxd_access::macaroon::{AdmissionKeys, ApplicationCaller, CallerAddress, REVOCATION_LEASE, calls};
+use muxd_replica::macaroon::{Bakery, Caller, Refusal, RootKeys};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::transport::server::TlsConnectInfo;

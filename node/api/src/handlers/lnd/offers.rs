@@ -1,11 +1,11 @@
 //! LND's calls about BOLT 12 offers, served with the cluster's offers.
 
 use super::error::LndError;
-use crate::handlers::RpcResult;
-use crate::handlers::context::{Context, deadline};
-use crate::handlers::error::ApiError;
-use crate::handlers::offers::{create, registry};
-use crate::handlers::view::bytes;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::{Context, deadline};
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::offers::{create, registry};
+use crate::handlers::shared::view::bytes;
 use mux_proto::invoicesrpc::{
     CreateOfferRequest, CreateOfferResponse, DecodeOfferResponse, ListOffersRequest, ListOffersResponse,
     Offer,
@@ -13,8 +13,8 @@ use mux_proto::invoicesrpc::{
 use mux_proto::mux::v1;
 use mux_raft::machine::State;
 use mux_raft::machine::applications::offers::StoredOffer;
+use muxd_access::audit;
 use muxd_offers::offer;
-use muxd_replica::audit;
 use tonic::{Request, Response, Status};
 
 /// LND's default for `num_max_offers`.

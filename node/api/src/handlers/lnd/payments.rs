@@ -17,12 +17,12 @@ pub(super) mod send;
 pub(super) mod track;
 mod unpayable;
 
-use crate::handlers::RpcResult;
-use crate::handlers::context::{Context, deadline};
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::{Context, deadline};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use muxd_replica::audit::CallRecord;
-use muxd_replica::macaroon::PaymentCaller;
+use muxd_access::audit::CallRecord;
+use muxd_access::macaroon::PaymentCaller;
 use muxd_replica::sending::{Quota, START_WITHIN};
 use std::pin::Pin;
 use std::sync::Arc;

@@ -3,37 +3,24 @@
 //! The events come from polling `ListPeers`, which all subscribers share. LND's own events would need another permission
 //! in each front node's macaroon, and would report a peer as offline that another front node is still connected to.
 
-use super::relay;
 use super::silent::{self, EventStream};
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::lnd_state::{PeerLists, Peers};
+use crate::handlers::shared::{RpcResult, relay};
 use mux_proto::lnrpc::peer_event::EventType;
 use mux_proto::lnrpc::{ListPeersRequest, ListPeersResponse, PeerEvent};
 use mux_raft::types::Scope;
 use muxd_common::task;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-
-/// Public keys in hex.
-type Peers = BTreeSet<String>;
-
-/// The result of the latest poll.
-#[derive(Default)]
-pub(super) struct LatestPeers(Mutex<PeerLists>);
-
-#[derive(Default)]
-struct PeerLists {
-    polled_at: Option<Instant>,
-    by_alias: BTreeMap<String, Peers>,
-}
 
 impl PeerLists {
     /// Keeps the earlier list of a front node that did not respond, because its peers are not known to be offline.

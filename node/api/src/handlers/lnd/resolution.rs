@@ -4,7 +4,7 @@
 //! does so only at the final resolution, which normally follows the settle decision after one commitment update with the
 //! peer. A short wait hides the difference.
 
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
 use mux_raft::machine::ScopedState;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::types::{LogTimeMs, PaymentHash};

@@ -6,8 +6,8 @@ use super::{
     invoice_stream, list, lookup, macaroons, offers, peer_events, settle, signatures, silent, single, state,
     version,
 };
-use crate::handlers::RpcResult;
-use crate::handlers::context::{Context, deadline};
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::{Context, deadline};
 use futures::Stream;
 use mux_proto::chainrpc::BlockEpoch;
 use mux_proto::chainrpc::chain_notifier_server::{ChainNotifier, ChainNotifierServer};
@@ -20,7 +20,7 @@ use mux_proto::verrpc::versioner_server::{Versioner, VersionerServer};
 use mux_proto::walletrpc::list_sweeps_response::Sweeps;
 use mux_proto::walletrpc::wallet_kit_server::{WalletKit, WalletKitServer};
 use mux_proto::{invoicesrpc, lnrpc, routerrpc, signrpc, verrpc, walletrpc};
-use muxd_replica::macaroon::calls;
+use muxd_access::macaroon::calls;
 use std::sync::Arc;
 use tonic::codegen::BoxStream;
 use tonic::service::{LayerExt as _, Routes};

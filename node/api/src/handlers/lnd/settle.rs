@@ -2,15 +2,15 @@
 
 use super::error::{LndError, bytes_32};
 use super::{early, resolution, view};
-use crate::handlers::RpcResult;
-use crate::handlers::context::{Context, deadline, fresh_request};
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::{Context, deadline, fresh_request};
+use crate::handlers::shared::error::ApiError;
 use mux_proto::invoicesrpc;
 use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::{Command, Rejection};
 use mux_raft::types::{PaymentHash, Preimage};
-use muxd_replica::audit;
+use muxd_access::audit;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response};
 

@@ -2,8 +2,8 @@
 
 use super::error::LndError;
 use super::graph;
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
 use mux_proto::lnrpc::{
     NodeInfoRequest, SignMessageRequest, SignMessageResponse, VerifyMessageRequest, VerifyMessageResponse,
 };

@@ -1,8 +1,8 @@
 //! Serves the subscriptions to events that never happen to the virtual node. Clients keep them open, and take an error
 //! for a lost connection.
 
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
 use mux_proto::lnrpc::ChanBackupSnapshot;
 use mux_raft::types::Scope;
 use muxd_common::task;

@@ -1,13 +1,14 @@
 //! The stream for one invoice: its current state, then every change until it is settled or cancelled.
 
 use super::error::bytes_32;
-use super::feed::{InvoiceEventFeed, InvoiceSubscriber};
+use super::feed::InvoiceSubscriber;
 use super::invoice_stream::{InvoiceSender, InvoiceStream, StreamEnd};
 use super::{resolution, view};
-use crate::handlers::RpcResult;
-use crate::handlers::add_invoice::has_given_preimage;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::add_invoice::has_given_preimage;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::lnd_state::InvoiceEventFeed;
 use mux_proto::invoicesrpc;
 use mux_proto::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::machine::model::{InvoiceKind, InvoiceState};

@@ -1,6 +1,6 @@
 //! Reports whether the replica is ready. LND clients wait for SERVER_ACTIVE before they make other calls.
 
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
 use mux_proto::lnrpc;
 use mux_raft::consensus::RaftStatus;
 use muxd_common::task;

@@ -6,7 +6,7 @@
 //! An invoice for a BOLT 12 offer also gets one, because applications decode it. Paying it pays that same invoice, at
 //! most once, and changes none of the offer's details.
 
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
 use mux_raft::machine::model::Invoice;
 use muxd_lightning::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec, recreate};
 

@@ -43,7 +43,7 @@ mod tests {
         let tags = get_version().build_tags;
         assert_eq!(tags, ["chainrpc", "invoicesrpc", "signrpc", "walletrpc"]);
         for tag in tags {
-            assert!(muxd_replica::rpc::RPCS.iter().any(|rpc| rpc.name().starts_with(&tag)), "{tag}");
+            assert!(muxd_access::rpc::RPCS.iter().any(|rpc| rpc.name().starts_with(&tag)), "{tag}");
         }
     }
 }

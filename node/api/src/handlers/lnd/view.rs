@@ -14,9 +14,9 @@
 
 use super::htlcs::{htlc_state, htlcs};
 use super::{decode, early, stateless};
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
-use crate::handlers::view::{self, bytes};
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::view::{self, bytes};
 use bytes::Bytes;
 use lightning_invoice::{RawBolt11Invoice, SignedRawBolt11Invoice};
 use mux_proto::lnrpc;

@@ -1,10 +1,10 @@
 //! The stream of accepted HTLC sets: first the sets that are currently waiting, then each new one.
 
-use crate::handlers::RpcResult;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
-use crate::handlers::events::next_events;
-use crate::handlers::view::bytes;
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::events::next_events;
+use crate::handlers::shared::view::bytes;
 use mux_proto::lnmux::SubscribeInvoiceAcceptedResponse;
 use mux_raft::machine::ScopedState;
 use mux_raft::machine::model::EventKind;

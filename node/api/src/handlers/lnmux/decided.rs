@@ -1,10 +1,10 @@
 //! Lists and waits for decided invoices. The lnmux API does not expose undecided invoices.
 
-use crate::handlers::RpcResult;
-use crate::handlers::cancel_invoice::payment_hash;
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
-use crate::handlers::view::{self, bytes};
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::identifiers::payment_hash;
+use crate::handlers::shared::view::{self, bytes};
 use mux_proto::lnmux as proto;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::machine::model::{Invoice, InvoiceState};

@@ -1,7 +1,7 @@
 //! Encodes the API's certificates for an application: as PEM, and in an `lndconnect` URI.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use muxd_replica::certificates::{Certificate, to_pem};
+use muxd_setup::certificates::{Certificate, to_pem};
 use std::net::IpAddr;
 use x509_parser::extensions::GeneralName;
 

@@ -8,9 +8,10 @@ use muxd_api::handlers::AdminToken;
 use muxd_common::config::FileChecker;
 use muxd_common::input::{encoded, mask};
 use muxd_lightning::keys::ClusterKeys;
-use muxd_replica::certificates::Certificate;
-use muxd_replica::config::{ApiAuth, Config, Security};
+use muxd_replica::config::Security;
 use muxd_replica::macaroon::{Bakery, Standard};
+use muxd_setup::certificates::Certificate;
+use muxd_setup::config::{ApiAuth, Config};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -121,8 +122,8 @@ fn local_address(config: &Config) -> SocketAddr {
 
 /// Derives an operator's credential from the seed and the replica's newest credential key.
 fn derived(config: &Config, security: &Security) -> Result<(MetadataValue<Ascii>, Bakery), Failure> {
-    let seed = security
-        .seed(config)
+    let seed = config
+        .seed(security)
         .map_err(|error| Failure::Usage(format!("{error}; alternatively, pass --macaroon")))?;
     let keys = config.keyring(Arc::new(ClusterKeys::derive(&seed))).newest_keys();
     let bakery = Bakery::new(&keys);

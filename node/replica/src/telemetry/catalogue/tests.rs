@@ -17,6 +17,8 @@ fn sources() -> Vec<PathBuf> {
         "../messenger",
         "../proxy",
         "../replica",
+        "../access",
+        "../setup",
         "../api",
         "../server",
         "../cli",

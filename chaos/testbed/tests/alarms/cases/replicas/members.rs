@@ -7,7 +7,7 @@ use mux_raft::archive::DiskArchives;
 use mux_raft::backup::{RestorePlan, RestoredMember, VerifiedBackup, restore_members};
 use mux_raft::store::SledEngine;
 use muxd_lightning::keys::ClusterKeys;
-use muxd_replica::config::Config;
+use muxd_setup::config::Config;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -79,7 +79,7 @@ fn restore_with_another_state_on_the_third_replica(world: &TestCluster, backup: 
         fs::write(path, renamed).unwrap();
     }
     let (config, security) = Config::parse_parts(&replicas[0].dir.join("muxd.toml"), &[]).unwrap();
-    let keys = ClusterKeys::derive(&security.seed(&config).unwrap());
+    let keys = ClusterKeys::derive(&config.seed(&security).unwrap());
     let cluster_id = keys.cluster_id(&config.cluster.name, config.cluster.network);
     let source: PathBuf = backup.to_owned();
     let key = keys.journal().for_backups();

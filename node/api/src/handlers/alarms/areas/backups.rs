@@ -1,7 +1,7 @@
 //! The age of the last backup, and what a restore has left open.
 
 use super::*;
-use crate::handlers::restore_gaps::describe_gap;
+use crate::handlers::shared::restore_gaps::describe_gap;
 use mux_raft::machine::State;
 
 pub(in crate::handlers::alarms) mod schedule;

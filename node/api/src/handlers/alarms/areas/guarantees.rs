@@ -1,6 +1,7 @@
-//! The guarantees that do not hold. `handlers::guarantees` has most causes, because invoices warn of them too.
+//! The guarantees that do not hold. `shared::guarantees` has most causes, because invoices warn of them too.
 
 use super::*;
+use crate::handlers::shared::guarantees::{CAUSES, DisabledGuarantee};
 use muxd_replica::link::Links;
 
 const FINALISE: &str = "To finalise the upgrade, restart each replica without MUXD_FEATURE_LEVEL_HOLD, or \
@@ -43,7 +44,7 @@ fn of_replica(context: &Context, facts: &ReplicaFacts) -> Vec<Finding> {
         let finding = GUARANTEE_OFF.raise(summary).about(Label::Cause, "no_macaroon");
         finding.about_replica(id).about(Label::Node, &alias).detail(&why).remedy(remedy)
     };
-    let mut findings = context.guarantee_findings();
+    let mut findings = of_causes(context);
     findings.extend(context.joined.get().into_iter().flat_map(|joined| joined.missing()).map(raise));
     findings.extend(of_fences(context));
     findings.into_iter().map(|one| if is_joining { one.expected(true) } else { one }).collect()
@@ -65,4 +66,12 @@ fn of_fences(context: &Context) -> Vec<Finding> {
         finding.about(Label::Node, &alias).remedy(remedy)
     };
     links.map(Links::unconfirmed_fences).unwrap_or_default().into_iter().map(raise).collect()
+}
+
+fn of_causes(context: &Context) -> Vec<Finding> {
+    let raise = |off: DisabledGuarantee| {
+        let label = CAUSES.iter().find(|(cause, _)| *cause == off.cause).map_or("", |(_, label)| *label);
+        GUARANTEE_OFF.raise(off.summary).about(Label::Cause, label).remedy(off.remedy)
+    };
+    context.disabled_guarantees().into_iter().map(raise).collect()
 }

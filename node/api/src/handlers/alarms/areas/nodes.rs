@@ -1,6 +1,7 @@
 //! The front nodes, and the replicas' links to them.
 
 use super::*;
+use crate::handlers::shared::replicas::links_to;
 use mux_proto::mux::raft::v1::LinkReport;
 use mux_proto::mux::v1::FrontNodeOverview;
 use mux_raft::machine::State;
@@ -83,15 +84,6 @@ pub(super) const CHECKS: &[Check] = &[
         unchecked(&cluster, &facts.nodes)
     }),
 ];
-
-/// Returns the replicas' links to the node with this public key.
-pub(in crate::handlers) fn links_to<'a>(
-    reports: &'a Reports,
-    key: &[u8],
-) -> Vec<(ReplicaId, &'a LinkReport)> {
-    let all = reports.iter().flat_map(|(id, report)| report.links.iter().map(move |link| (*id, link)));
-    all.filter(|(_, link)| link.front_node[..] == *key).collect()
-}
 
 pub(in crate::handlers) fn link_error<'a>(links: &[(ReplicaId, &'a LinkReport)]) -> Option<&'a str> {
     links.iter().map(|&(_, link)| link.last_error.as_str()).find(|error| !error.is_empty())

@@ -1,8 +1,9 @@
 //! The paths through which payers reach the active offers.
 
-use super::nodes::{is_changing, links_to};
+use super::nodes::is_changing;
 use super::*;
-use crate::handlers::view::bytes;
+use crate::handlers::shared::replicas::links_to;
+use crate::handlers::shared::view::bytes;
 use bytes::Bytes;
 use mux_proto::mux::v1::OfferPath;
 use mux_raft::machine::model::FrontNodeMode;
@@ -68,7 +69,8 @@ fn of_cluster(context: &Context, facts: &ClusterFacts<'_>) -> Vec<Finding> {
         facts.reports.values().filter_map(|one| one.offers_without_path.zip(one.offers_with_one_path));
     let down: Vec<_> = own.down.iter().map(|node| context.offer_path(node)).collect();
     let is_expected = !down.is_empty() && down.iter().all(|path| is_excused(facts, &path.node));
-    of_paths(views.min().unwrap_or((own.none, own.one)), &down, is_expected)
+    let (none, one) = views.min().unwrap_or((own.none, own.one));
+    of_paths(none, one, &down, is_expected)
 }
 
 fn offers(count: u32) -> String {
@@ -76,7 +78,7 @@ fn offers(count: u32) -> String {
 }
 
 /// An unreachable offer is a fault even during maintenance.
-fn of_paths((none, one): (u32, u32), down: &[OfferPath], is_expected: bool) -> Vec<Finding> {
+fn of_paths(none: u32, one: u32, down: &[OfferPath], is_expected: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     if none > 0 {
         found.push(
@@ -132,9 +134,9 @@ mod tests {
 
     #[test]
     fn offers_with_fewer_than_two_paths_raise_an_alarm_and_maintenance_excuses_only_a_single_path() {
-        assert!(of_paths((0, 0), &[], false).is_empty());
+        assert!(of_paths(0, 0, &[], false).is_empty());
         let down = [OfferPath { alias: "bob".into(), problem: "no proxy".into(), ..Default::default() }];
-        let found = of_paths((1, 2), &down, true);
+        let found = of_paths(1, 2, &down, true);
         assert_eq!(
             found.iter().map(|one| (one.alarm.summary.as_str(), one.alarm.expected)).collect::<Vec<_>>(),
             [

@@ -1,9 +1,10 @@
 //! The proxies, their firewalls, and the channels of the front nodes.
 
-use super::nodes::{NODE_DOWN, START_NODE, is_changing, link_error, links_to};
+use super::nodes::{NODE_DOWN, START_NODE, is_changing, link_error};
 use super::*;
-use crate::handlers::firewall::OLD_RULES;
-use crate::handlers::view::channel_id;
+use crate::handlers::shared::proxies::OLD_RULES;
+use crate::handlers::shared::replicas::links_to;
+use crate::handlers::shared::view::channel_id;
 use mux_proto::mux::v1::ChannelSlots;
 use muxd_common::input::shown;
 use muxd_replica::link::{FenceView, Links};

@@ -1,7 +1,7 @@
 //! Outgoing payments, the nodes that make them, and their budgets.
 
 use super::*;
-use crate::handlers::sending::total_failure;
+use crate::handlers::shared::availability::total_failure;
 use mux_raft::types::Scope;
 use muxd_replica::sending::{Availability, Obstacle, Payer};
 

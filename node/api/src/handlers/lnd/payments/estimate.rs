@@ -4,9 +4,9 @@
 
 use super::Call;
 use super::own::OwnInvoice;
-use crate::handlers::context::Context;
-use crate::handlers::lnd::best_tip;
 use crate::handlers::lnd::decode::decode;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::view::best_tip;
 use mux_proto::lnrpc::{BlindedPaymentPath, HopHint, PayReq, PaymentFailureReason as Reason};
 use mux_proto::routerrpc::{RouteFeeRequest, RouteFeeResponse};
 use mux_raft::machine::sending::BudgetLimits;

@@ -2,9 +2,9 @@
 
 use super::own::OwnInvoice;
 use super::unpayable::why_unpayable;
-use crate::handlers::context::Context;
 use crate::handlers::lnd::decode::{expiry_s, parse};
 use crate::handlers::lnd::error::bytes_32;
+use crate::handlers::shared::context::Context;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};

@@ -1,6 +1,6 @@
 //! Recognises the cluster's own invoices by their secret, which only the cluster can issue. A hash alone proves nothing.
 
-use crate::handlers::context::Context;
+use crate::handlers::shared::context::Context;
 use mux_proto::lnrpc::BlindedPaymentPath;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::applications::offers::OfferPayment;

@@ -4,8 +4,8 @@ use super::order::{hash_of, order};
 use super::track::{self, failed_payment};
 use super::unpayable::is_for_invoice;
 use super::{Call, Updates};
-use crate::handlers::error::ApiError;
 use crate::handlers::lnd::decode::decode;
+use crate::handlers::shared::error::ApiError;
 use futures::{TryStreamExt as _, stream};
 use mux_proto::lnrpc::Payment;
 use mux_proto::routerrpc::SendPaymentRequest;
@@ -56,7 +56,7 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
     };
     let order = order(&call.context, root_key, request)?;
     let (hash, deadline) = (order.hash, call.deadline.min(call.caller.arrived + START_WITHIN));
-    crate::handlers::context::record_payment_hash(&hash);
+    crate::handlers::shared::context::record_payment_hash(&hash);
     match call.context.sender.start(order, deadline).await.map_err(ApiError::from)? {
         Started::Payment(payment) => {
             audit(call, &payment);

@@ -1,11 +1,11 @@
 //! `TrackPaymentV2` and `TrackPayments`.
 
 use super::{Call, Updates};
-use crate::handlers::context::Context;
-use crate::handlers::error::ApiError;
 use crate::handlers::lnd::error::bytes_32;
 use crate::handlers::lnd::view::seconds;
-use crate::handlers::sending::events;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::payment_events::events;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::lnrpc::{Payment, PaymentFailureReason};
