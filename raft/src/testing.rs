@@ -28,7 +28,7 @@ pub fn restore_alone(
 ) -> crate::backup::RestoreSummary {
     let backup = backup.to_owned();
     let backup = crate::backup::VerifiedBackup::new(&backup, None).expect("the backup should be valid");
-    let restored = crate::backup::restore_members((plan, &[]), &backup, storage, &mut |state, archive, _| {
+    let restored = crate::backup::restore_members(plan, &[], &backup, storage, &mut |state, archive, _| {
         state.begin_anew();
         Ok(if voids_open {
             crate::backup::void_open(state, &**archive).expect("the archive should work")

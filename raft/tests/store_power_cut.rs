@@ -119,7 +119,7 @@ fn run(program: &str, arguments: &[&str]) {
 }
 
 /// Runs the child and cuts the power after the given time. Returns the acknowledged range as the first and next index.
-fn write_until_cut(disk: &LoopFileSystem, (batch, is_ahead): (u64, bool), after: Duration) -> (u64, u64) {
+fn write_until_cut(disk: &LoopFileSystem, batch: u64, is_ahead: bool, after: Duration) -> (u64, u64) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "child_writes_until_the_power_goes", "--nocapture"])
         .env(DIR_VARIABLE, disk.path())
@@ -162,7 +162,7 @@ fn acknowledged_entries_survive_power_cuts() {
         let (batch, is_ahead) =
             [(1, true), (3, true), (5, true), (128, true), (1, false), (16, false)][round % 6];
         let after = Duration::from_millis(random.random_range(300..2_000));
-        let (first, next) = write_until_cut(&disk, (batch, is_ahead), after);
+        let (first, next) = write_until_cut(&disk, batch, is_ahead, after);
         disk.unmount();
         disk.mount();
         let (engine, loaded) = open(&disk.path());

@@ -62,6 +62,6 @@ impl PaymentGenerator {
         };
         let issuer = Issuer { owner: self.owner, ..Issuer::default() };
         let (secret, hash) = self.keys.secrets().issue_as(issuer, &terms, None, &mut rand::rng())?;
-        self.onions.payment(number, shape, (hash, secret))
+        self.onions.payment(number, shape, hash, secret)
     }
 }

@@ -93,7 +93,8 @@ impl OnionBuilder {
         &self,
         number: usize,
         shape: PaymentShape,
-        (hash, secret): (PaymentHash, PaymentSecret),
+        hash: PaymentHash,
+        secret: PaymentSecret,
     ) -> Result<PreparedPayment> {
         let terms = PartTerms {
             amount_msat: PART_MSAT,
@@ -122,7 +123,7 @@ impl OnionBuilder {
         let builder = self.clone();
         on_all_cores(invoices.len(), move |number| {
             let invoice = PayableInvoice::parse(&invoices[number])?;
-            builder.payment(number, shape, (invoice.hash, invoice.secret))
+            builder.payment(number, shape, invoice.hash, invoice.secret)
         })
         .await
     }

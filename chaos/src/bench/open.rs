@@ -94,7 +94,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     progress.say(format!("open: 100 calls per second and random page reads for {seconds} s."));
     let (calls, pages) = call(&cluster, Duration::from_secs(seconds)).await?;
     let expiry =
-        expire(&cluster, invoices.div_ceil(OPEN_PER_EXPIRING), (seconds, full.per_s), progress).await?;
+        expire(&cluster, invoices.div_ceil(OPEN_PER_EXPIRING), seconds, full.per_s, progress).await?;
     let streams_moved = streams.unheld_us(&cluster).await?.len();
     let elections = self::term(&cluster).await?.saturating_sub(term);
     let replicas = sizes(&cluster);
@@ -141,7 +141,8 @@ async fn fill(cluster: &Cluster, invoices: usize, progress: &ProgressLog) -> Res
 async fn expire(
     cluster: &Cluster,
     invoices: usize,
-    (seconds, per_s): (u64, f64),
+    seconds: u64,
+    per_s: f64,
     progress: &ProgressLog,
 ) -> Result<ExpiryResults> {
     let open = || async {

@@ -273,7 +273,7 @@ impl RunConfig {
                 pause_ms: *pick(rng, &LOADS_MS),
                 bulk_invoices: if adds_bulk { BULK_INVOICES } else { 0 },
             },
-            payments: payments(rng, (lags, replays_ghosts), (blocks_jump, avoids_dust), has_hostile_peer),
+            payments: payments(rng, lags, replays_ghosts, blocks_jump, avoids_dust, has_hostile_peer),
             lnds: SimLndConfig {
                 proxies,
                 cln,
@@ -376,8 +376,10 @@ fn disk(rng: &mut StdRng) -> DiskLatency {
 
 fn payments(
     rng: &mut StdRng,
-    (lags, replays_ghosts): (bool, bool),
-    (blocks_jump, avoids_dust): (bool, bool),
+    lags: bool,
+    replays_ghosts: bool,
+    blocks_jump: bool,
+    avoids_dust: bool,
     has_hostile_peer: bool,
 ) -> PaymentsConfig {
     let mut weight = || *pick(rng, &[0, 0, 1, 3, 10]);

@@ -54,7 +54,7 @@ struct Lnd {
 }
 
 impl Lnd {
-    fn start(alias: &str, (wires, clock): (&LndNetwork, TokioClock)) -> Self {
+    fn start(alias: &str, wires: &LndNetwork, clock: TokioClock) -> Self {
         let config = LndConfig { seed: 7, ..LndConfig::new(alias) };
         let journal = MemoryJournal::default();
         let running = InProcessNode::start(&config, &journal, clock.wall_ms()).unwrap();
@@ -64,7 +64,7 @@ impl Lnd {
     }
 
     /// Restarts the node, which loses everything that is not in its journal.
-    fn restart(&mut self, (wires, clock): (&LndNetwork, TokioClock)) {
+    fn restart(&mut self, wires: &LndNetwork, clock: TokioClock) {
         self.running.kill();
         self.running = InProcessNode::start(&self.config, &self.journal, clock.wall_ms()).unwrap();
         self.serve(wires);
@@ -102,7 +102,7 @@ impl SingleReplicaFixture {
 
     async fn start_with(security: Security) -> Self {
         let (wires, clock) = (LndNetwork::default(), TokioClock::new());
-        let lnds = ALIASES.iter().map(|alias| Lnd::start(alias, (&wires, clock))).collect();
+        let lnds = ALIASES.iter().map(|alias| Lnd::start(alias, &wires, clock)).collect();
         Box::pin(Self::start_replica((wires, clock), lnds, security, None)).await
     }
 
@@ -288,7 +288,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
         let paying = tokio::spawn(world.pay(&invoice));
         world.until(&invoice, InvoiceState::Accepted).await;
         let (wires, clock) = (world.wires.clone(), world.clock);
-        world.lnds[ALICE].restart((&wires, clock));
+        world.lnds[ALICE].restart(&wires, clock);
         let settle = SettleInvoiceRequest { hash: invoice.hash.clone(), ..SettleInvoiceRequest::default() };
         soon(world.invoices().settle_invoice(settle)).await.unwrap();
         let payment = soon(paying).await.unwrap();
@@ -308,7 +308,7 @@ fn payments_continue_when_list_channels_is_slow() {
         let mut world = SingleReplicaFixture::start().await;
         world.wires.net.delay_responses("/lnrpc.Lightning/ListChannels", Duration::from_secs(25));
         let (wires, clock) = (world.wires.clone(), world.clock);
-        world.lnds[ALICE].restart((&wires, clock));
+        world.lnds[ALICE].restart(&wires, clock);
         let invoice = world.add().await;
         let payment = timeout(Duration::from_secs(120), world.pay(&invoice)).await.unwrap();
         assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);

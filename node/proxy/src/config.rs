@@ -204,9 +204,14 @@ impl ProxyConfig {
         let has_firewall = ["firewall", "firewall_limits"].iter().any(|name| given.contains_key(name));
         let (firewall, mut wrong) =
             FirewallConfig::read(&mut reader, &mut given, file, config.cluster.is_some());
-        let dirs = (base, firewall.state_dir.as_path());
-        config.lnd.journal =
-            JournalConfig::read(&mut reader, &mut given, dirs, config.cluster.is_some(), &mut wrong);
+        config.lnd.journal = JournalConfig::read(
+            &mut reader,
+            &mut given,
+            base,
+            &firewall.state_dir,
+            config.cluster.is_some(),
+            &mut wrong,
+        );
         config.lnd.firewall = firewall;
         config.lnd.sending = given.contains_key("sending").then(|| reader.section(&mut given, "sending"));
         let (misread, replaced) = reader.finish(&given);

@@ -260,7 +260,8 @@ fn broken(error: ChannelError) -> Status {
 /// Builds the routes for one listener. `serves_others` is true if there are interceptors other than the cluster.
 pub(super) fn router(
     slot: InterceptorSlotHandle,
-    (side, serves_others): (ListenerKind, bool),
+    side: ListenerKind,
+    serves_others: bool,
     passthrough: Passthrough,
 ) -> Router {
     let role = match side {

@@ -155,7 +155,7 @@ impl Service {
             log: journals.as_ref().map(|journals| Arc::clone(&journals.log)),
             slot: self.slot.clone(),
         });
-        let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
+        let routes = passthrough::router(self.slot.clone(), side, self.serves_others, passthrough);
         let routes = routes
             .merge(journals.as_ref().map(|_| decision_api::routes(self.slot.clone())).unwrap_or_default());
         let routes =

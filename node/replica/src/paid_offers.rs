@@ -25,7 +25,7 @@ pub async fn of_events(
 ) -> anyhow::Result<PaidOffers> {
     let last = consensus.state().read(|state| state.applications.last_offer_event());
     let events = events.iter().filter(|event| event.sequence <= last);
-    details(events, (scope, consensus, blocking), |invoice| invoice.offer_payment.as_deref().cloned()).await
+    details(events, scope, consensus, blocking, |invoice| invoice.offer_payment.as_deref().cloned()).await
 }
 
 /// Returns the invoices that these events report as settled, and that were paid internally.
@@ -38,13 +38,15 @@ pub(crate) async fn settled_internally(
     let may_have_any = consensus.state().read(|state| state.receiving.may_have_paid_internally());
     let events = events.iter().filter(|event| may_have_any && event.state.is_decided());
     let found =
-        details(events, (scope, consensus, blocking), |invoice| invoice.is_paid_internally().then_some(()));
+        details(events, scope, consensus, blocking, |invoice| invoice.is_paid_internally().then_some(()));
     Ok(found.await?.into_keys().collect())
 }
 
 async fn details<T: Send + 'static>(
     events: impl Iterator<Item = &Event>,
-    (scope, consensus, blocking): (Scope, &Arc<dyn Consensus>, &BlockingRunner),
+    scope: Scope,
+    consensus: &Arc<dyn Consensus>,
+    blocking: &BlockingRunner,
     detail: fn(&Invoice) -> Option<T>,
 ) -> anyhow::Result<BTreeMap<PaymentHash, T>> {
     let (mut found, mut archived) = (BTreeMap::new(), Vec::new());

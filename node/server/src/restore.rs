@@ -62,7 +62,7 @@ impl RestoreRequest<'_> {
         self.check_label(backup)?;
         let (mut options, mut divergence) = (self.options, None);
         loop {
-            match self.attempt((&members, backup), options, divergence.as_deref()) {
+            match self.attempt(&members, backup, options, divergence.as_deref()) {
                 // The archive has the entries of the failed replay, so the restore starts again.
                 Err(error @ RestoreError::Diverged { verified, .. }) if verified < options.replay.index => {
                     (options.replay.index, divergence) = (verified, Some(error.to_string()));
@@ -158,7 +158,8 @@ impl RestoreRequest<'_> {
 
     fn attempt(
         &self,
-        (members, backup): (&[RestoredMember], &VerifiedBackup<'_>),
+        members: &[RestoredMember],
+        backup: &VerifiedBackup<'_>,
         options: RecoveryOptions,
         divergence: Option<&str>,
     ) -> Result<RestoreReport, RestoreError> {
@@ -172,21 +173,19 @@ impl RestoreRequest<'_> {
         let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));
         let mut found = None;
         let storage = (&SledEngine::opener() as _, &DiskArchives as _);
-        let summary =
-            restore_members((&plan, &members[1..]), backup, storage, &mut |state, archive, dir| {
-                let mut list = PaymentList::create(dir).map_err(failed)?;
-                let recovered = block_on(async || {
-                    let (rng, add) =
-                        (&mut rand::make_rng(), &mut |one: &_, calendar: &_| list.add(one, calendar));
-                    Box::pin(sources.recover((state, &**archive, Some(dir)), options, (&clock, rng), add))
-                        .await
-                })?;
-                let kept_in = (!options.is_dry_run).then_some(plan.data_dir.as_path());
-                let (voided, payments) =
-                    (recovered.payments.voided, list.finish(&recovered.payments, kept_in).map_err(failed)?);
-                found = Some((recovered, payments, state.clone()));
-                Ok(voided)
+        let summary = restore_members(&plan, &members[1..], backup, storage, &mut |state, archive, dir| {
+            let mut list = PaymentList::create(dir).map_err(failed)?;
+            let recovered = block_on(async || {
+                let (rng, add) =
+                    (&mut rand::make_rng(), &mut |one: &_, calendar: &_| list.add(one, calendar));
+                Box::pin(sources.recover((state, &**archive, Some(dir)), options, (&clock, rng), add)).await
             })?;
+            let kept_in = (!options.is_dry_run).then_some(plan.data_dir.as_path());
+            let (voided, payments) =
+                (recovered.payments.voided, list.finish(&recovered.payments, kept_in).map_err(failed)?);
+            found = Some((recovered, payments, state.clone()));
+            Ok(voided)
+        })?;
         let (recovered, payments, state) = found.expect("a restore that succeeds has converted the state");
         let report = report::Report {
             request: self,

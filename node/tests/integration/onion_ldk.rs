@@ -192,7 +192,8 @@ struct PayerFailure {
 /// incoming amount and expiry, and returns the virtual node's failure packet.
 fn pay(
     pair: &mut NodePair,
-    (hash, secret): (PaymentHash, PaymentSecret),
+    hash: PaymentHash,
+    secret: PaymentSecret,
     fail: impl FnOnce(&ForwardedOnion, Msat, u32) -> [u8; 292],
 ) -> PayerFailure {
     let route = Route { paths: vec![path(pair.front_id(), pair.scid())], route_params: None };
@@ -239,7 +240,7 @@ fn an_ldk_payer_attributes_every_failure_to_the_virtual_node() {
     ];
     for (seed, message) in (1..).zip(messages) {
         let (hash, secret) = invoice(seed);
-        let outcome = pay(&mut pair, (hash, secret), |forwarded, _, _| {
+        let outcome = pay(&mut pair, hash, secret, |forwarded, _, _| {
             peel(keys().node_secret(), &hash, &forwarded.next).unwrap().failure_key.encrypt(&message)
         });
         assert!(outcome.log.contains(&format!("Onion Error[from {virtual_node}: ")), "{}", outcome.log);
@@ -274,7 +275,7 @@ fn an_ldk_payers_probe_fails_with_incorrect_details_including_amount_and_height(
     secret.0[5] ^= 1;
     let mut packet_at_source = None;
     let mut virtual_key = None;
-    let outcome = pay(&mut pair, (hash, secret), |forwarded, amount, expiry| {
+    let outcome = pay(&mut pair, hash, secret, |forwarded, amount, expiry| {
         let Screened::Reject { failure: Failure::Message(message), cause } =
             forwarded.screened(hash, amount, expiry)
         else {
@@ -299,7 +300,7 @@ fn an_ldk_payers_probe_fails_with_incorrect_details_including_amount_and_height(
 fn an_ldk_payer_attributes_an_altered_failure_to_no_hop() {
     let mut pair = NodePair::connected();
     let (hash, secret) = invoice(1);
-    let outcome = pay(&mut pair, (hash, secret), |forwarded, _, _| {
+    let outcome = pay(&mut pair, hash, secret, |forwarded, _, _| {
         let peeled = peel(keys().node_secret(), &hash, &forwarded.next).unwrap();
         let mut packet = peeled.failure_key.encrypt(&FailureMessage::MppTimeout);
         packet[100] ^= 1;

@@ -203,13 +203,13 @@ impl DiskArchive {
         let waiting: Vec<_> = {
             let queue = self.queue()?;
             let found =
-                queue.waiting.numbered((scope, order), &numbers).filter(|(_, record)| passes(record.number));
+                queue.waiting.numbered(scope, order, &numbers).filter(|(_, record)| passes(record.number));
             let found = found.map(|(value, record)| (value, RecordLocation::Waiting(Arc::clone(record))));
             // Applying Raft log entries needs the queue lock too, so copy at most one page of records.
             if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() }
         };
         self.read(|reader| {
-            let filed = reader.numbered((scope, order), &numbers, newest_first, (limit, &passes))?;
+            let filed = reader.numbered(scope, order, &numbers, newest_first, limit, &passes)?;
             let mut found: BTreeMap<u64, RecordLocation> =
                 filed.into_iter().map(|(value, number)| (value, RecordLocation::File(number))).collect();
             found.extend(waiting);

@@ -26,7 +26,7 @@ pub struct EventPage {
 
 impl EventPage {
     /// `latest` is the cluster's last sequence number at the time when `events` were read.
-    fn new(state: ScopedState<'_>, events: Vec<Event>, (after, latest): (u64, u64), limit: usize) -> Self {
+    fn new(state: ScopedState<'_>, events: Vec<Event>, after: u64, latest: u64, limit: usize) -> Self {
         let is_full = events.len() >= limit;
         let reached =
             if is_full { events.last().map_or(after, |last| last.sequence) } else { latest.max(after) };
@@ -60,7 +60,7 @@ impl ScopedCell<'_> {
         self.read(|state| {
             state.are_events_in_memory(after).then(|| {
                 let events = state.events_after(after).take(limit).cloned().collect();
-                EventPage::new(state, events, (after, state.unscoped().receiving.event_sequence()), limit)
+                EventPage::new(state, events, after, state.unscoped().receiving.event_sequence(), limit)
             })
         })
     }
@@ -81,7 +81,7 @@ impl ScopedCell<'_> {
         events.extend(recent);
         events.truncate(limit);
         // The current state also knows of the records that were pruned during the read.
-        Ok(self.read(|state| EventPage::new(state, events, (after, latest), limit)))
+        Ok(self.read(|state| EventPage::new(state, events, after, latest, limit)))
     }
 
     /// Returns at least `limit` archived events, or all that there are.

@@ -222,7 +222,7 @@ impl Archive for MemoryArchive {
         limit: usize,
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
         let inner = self.inner.read();
-        let found = inner.records.numbered((Scope::Cluster, order), &numbers);
+        let found = inner.records.numbered(Scope::Cluster, order, &numbers);
         let invoice = |(_, record): (u64, &Arc<NewRecord>)| ArchiveContents::invoice(tip, Some(record));
         Ok(if newest_first {
             found.rev().filter_map(invoice).take(limit).collect()
@@ -239,7 +239,7 @@ impl Archive for MemoryArchive {
         limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         let inner = self.inner.read();
-        let found = inner.records.numbered((Scope::Cluster, InvoiceOrder::Payments), &numbers);
+        let found = inner.records.numbered(Scope::Cluster, InvoiceOrder::Payments, &numbers);
         let found = found.filter(|(_, new)| new.number >= first_record);
         let found = found.filter_map(|(sequence, new)| Some((sequence, payment_in(&new.record)?)));
         Ok(if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() })
@@ -252,7 +252,7 @@ impl Archive for MemoryArchive {
         page: InvoicePage,
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
         let (inner, numbers) = (self.inner.read(), page.first..=page.last);
-        let found = inner.records.numbered((Scope::Application(owner), page.order), &numbers);
+        let found = inner.records.numbered(Scope::Application(owner), page.order, &numbers);
         let found = found.filter(|(_, new)| records.contains(&new.number));
         let found = found.map(|(value, new)| (value, new.record.clone()));
         Ok(if page.newest_first {
@@ -266,7 +266,7 @@ impl Archive for MemoryArchive {
         let (inner, numbers) = (self.inner.read(), add_index..=add_index);
         let found = inner
             .records
-            .numbered((Scope::Cluster, InvoiceOrder::Parts), &numbers)
+            .numbered(Scope::Cluster, InvoiceOrder::Parts, &numbers)
             .filter(|(_, new)| tip.contains(new.number));
         Ok(found.flat_map(|(_, new)| parts_in(&new.record)).cloned().collect())
     }

@@ -108,7 +108,8 @@ impl RecordMap {
     /// Returns the invoice records whose index value is in the range, in ascending order.
     pub(super) fn numbered(
         &self,
-        (scope, order): (Scope, InvoiceOrder),
+        scope: Scope,
+        order: InvoiceOrder,
         numbers: &RangeInclusive<u64>,
     ) -> impl DoubleEndedIterator<Item = (u64, &Arc<NewRecord>)> {
         let end = if numbers.is_empty() {

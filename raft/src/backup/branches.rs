@@ -43,12 +43,7 @@ impl Branches {
 
     /// Adds the next chunk of a copy, with the time of its seal. Version 0.9.0 has no term ids, but after a rollback it wrote
     /// entries again that are newer than the copy's end was.
-    pub fn add_chunk(
-        &mut self,
-        state: &State,
-        scan: &mut CopyScan,
-        (chunk, time_ms): (&LogChunk, LogTimeMs),
-    ) {
+    pub fn add_chunk(&mut self, state: &State, scan: &mut CopyScan, chunk: &LogChunk, time_ms: LogTimeMs) {
         self.add_head(state, &chunk.head(time_ms));
         if chunk.generation != state.restore.generation() {
             return;
@@ -102,7 +97,7 @@ mod tests {
     fn scan(state: &State, copy: &[&[(LogChunk, LogTimeMs)]]) -> (bool, Option<LogTimeMs>) {
         let (mut branches, mut scan) = (Branches::default(), CopyScan::default());
         for (chunk, time_ms) in copy.concat() {
-            branches.add_chunk(state, &mut scan, (&chunk, time_ms));
+            branches.add_chunk(state, &mut scan, &chunk, time_ms);
         }
         (branches.has_fork, branches.abandoned_ms)
     }

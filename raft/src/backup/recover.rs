@@ -54,7 +54,8 @@ impl RecoveredBooks {
     /// The clock is wrong by centuries, or a file cannot be written. The state is then unusable.
     pub fn apply(
         mut self,
-        (state, archive): (&mut State, &dyn Archive),
+        state: &mut State,
+        archive: &dyn Archive,
         (now_ms, rng): (LogTimeMs, &mut impl Rng),
         void: bool,
         list: &mut dyn FnMut(&Invoice) -> std::io::Result<()>,

@@ -103,7 +103,8 @@ type Conversion<'a> = dyn FnMut(&mut State, &Arc<dyn Archive>, &Path) -> Result<
 /// # Errors
 /// See [`RestoreError`]. A failed restore changes nothing.
 pub fn restore_members(
-    (plan, others): (&RestorePlan, &[RestoredMember]),
+    plan: &RestorePlan,
+    others: &[RestoredMember],
     backup: &VerifiedBackup<'_>,
     storage: Storage<'_>,
     convert: &mut Conversion<'_>,
@@ -128,9 +129,9 @@ pub fn restore_members(
             staged.push(StagingDirectory::prepare(&member.data_dir)?);
         }
         let dirs: Vec<_> = staged.iter().map(StagingDirectory::path).collect();
-        let voided = fill_archive((plan.cluster_id, dirs[0]), backup.source, storage.1, &mut state, convert)?;
+        let voided = fill_archive(plan.cluster_id, dirs[0], backup.source, storage.1, &mut state, convert)?;
         members.iter().for_each(|member| state.cluster.members.reinstate_replica(member.replica));
-        write_members(plan.cluster_id, (&members, &dirs), storage.0, &state).map(|()| voided)
+        write_members(plan.cluster_id, &members, &dirs, storage.0, &state).map(|()| voided)
     };
     let voided = match build() {
         Ok(voided) => voided,
@@ -147,7 +148,8 @@ pub fn restore_members(
 
 /// Writes the backup's records to a new archive in `dir`, and converts the state. Returns the number of canceled invoices.
 fn fill_archive(
-    (cluster_id, dir): ([u8; 32], &Path),
+    cluster_id: [u8; 32],
+    dir: &Path,
     backup: KeyedSource<'_>,
     archives: &dyn OpenArchive,
     state: &mut State,
@@ -174,7 +176,8 @@ fn fill_archive(
 /// Gives each member the first one's archive, a snapshot and a Raft log.
 fn write_members(
     cluster_id: [u8; 32],
-    (members, dirs): (&[RestoredMember], &[&Path]),
+    members: &[RestoredMember],
+    dirs: &[&Path],
     engines: &dyn OpenEngine,
     state: &State,
 ) -> Result<(), RestoreError> {

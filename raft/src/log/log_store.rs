@@ -61,8 +61,9 @@ impl LogStore {
             InMemoryLog::load(loaded).map_err(|error| EngineError::Damaged(error.to_string()))?;
         tracing::info!(store = %id, last = log_field(memory.last()), purged = log_field(memory.purged), "opened the Raft log");
         let ((jobs, receiver), urgent) = (mpsc::channel(QUEUE_CAPACITY), PendingMetadataWrites::default());
-        let (queue, place) = ((receiver, urgent.clone()), (latch, dir.to_path_buf()));
-        let writer = LogWriter::new(engine, queue, garbage, place, blocking.clone()).run();
+        let writer =
+            LogWriter::new(engine, receiver, urgent.clone(), garbage, latch, dir.into(), blocking.clone())
+                .run();
         if blocking.is_inline() {
             tokio::spawn(writer);
         } else {

@@ -155,9 +155,11 @@ impl WriteBatch {
 impl LogWriter {
     pub(super) fn new(
         engine: Box<dyn Engine>,
-        (jobs, urgent): (mpsc::Receiver<QueuedJob>, PendingMetadataWrites),
+        jobs: mpsc::Receiver<QueuedJob>,
+        urgent: PendingMetadataWrites,
         garbage: Vec<RemovedEntry>,
-        (latch, dir): (FatalErrorLatch, PathBuf),
+        latch: FatalErrorLatch,
+        dir: PathBuf,
         blocking: BlockingRunner,
     ) -> Self {
         let (engine, batch, garbage) = (Some(engine), WriteBatch::default(), garbage.into());

@@ -171,13 +171,8 @@ mod tests {
     const CLUSTER: [u8; 32] = [7; 32];
 
     fn stores(id: ReplicaId) -> StoreIdRegistry {
-        StoreIdRegistry::new(
-            (id, id),
-            StoreId([1; 16]),
-            Arc::new(StateCell::default()),
-            FatalErrorLatch::new(),
-        )
-        .unwrap()
+        StoreIdRegistry::new(id, id, StoreId([1; 16]), Arc::new(StateCell::default()), FatalErrorLatch::new())
+            .unwrap()
     }
 
     /// Returns replica 1's result for a message that claims to come from replica 2 and carries the caller id `named`.

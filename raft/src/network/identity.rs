@@ -83,7 +83,8 @@ impl ProcessHistory {
 
 impl StoreIdRegistry {
     pub(crate) fn new(
-        (id, seat): (ReplicaId, ReplicaId),
+        id: ReplicaId,
+        seat: ReplicaId,
         own: StoreId,
         cell: Arc<StateCell>,
         latch: FatalErrorLatch,

@@ -35,7 +35,7 @@ impl IncomingSnapshot {
             let path = path.clone();
             move || File::create(path)
         };
-        let file = on_disk(&blocking, (&latch, &path), create).await?;
+        let file = on_disk(&blocking, &latch, &path, create).await?;
         Ok(Self { path, taken: false, file: Arc::new(file), blocking, latch })
     }
 
@@ -44,7 +44,7 @@ impl IncomingSnapshot {
         work: impl FnOnce(&File) -> io::Result<()> + Send + 'static,
     ) -> Result<(), Status> {
         let file = Arc::clone(&self.file);
-        on_disk(&self.blocking, (&self.latch, &self.path), move || work(&file)).await
+        on_disk(&self.blocking, &self.latch, &self.path, move || work(&file)).await
     }
 
     /// Writes `first` and all remaining chunks, then syncs the file.
@@ -91,7 +91,8 @@ impl Drop for IncomingSnapshot {
 
 async fn on_disk<T: Send + 'static>(
     blocking: &BlockingRunner,
-    (latch, path): (&FatalErrorLatch, &Path),
+    latch: &FatalErrorLatch,
+    path: &Path,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
     let done = blocking.run(BlockingWork::SnapshotPart, work).await;

@@ -63,7 +63,8 @@ impl PeerConnections {
         cluster_id: [u8; 32],
         net: Arc<dyn PeerNetwork>,
         blocking: BlockingRunner,
-        (partitions, stores): (Partitions, StoreIdRegistry),
+        partitions: Partitions,
+        stores: StoreIdRegistry,
     ) -> Self {
         Self {
             inner: Arc::new(PeerConnectionState {
@@ -355,7 +356,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let mut kinds = serve(listener, &tls);
         let stores = StoreIdRegistry::new(
-            (1, 1),
+            1,
+            1,
             StoreId([1; 16]),
             Arc::new(StateCell::default()),
             FatalErrorLatch::new(),
@@ -367,7 +369,8 @@ mod tests {
             [0; 32],
             net,
             BlockingRunner::on_threads(),
-            (Partitions::default(), stores),
+            Partitions::default(),
+            stores,
         );
         let next = async |kinds: &mut mpsc::Receiver<HandshakeKind>| {
             let deadline = tokio::time::Instant::now() + PATIENCE;

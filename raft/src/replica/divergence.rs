@@ -35,7 +35,8 @@ enum DivergedReplicas {
 /// Decides which replicas have diverged. The hash of a majority of the voters is correct. Without a majority the
 /// leader's hash wins, because replicas with different states must not keep running.
 fn judge(
-    (leader, own): (ReplicaId, StateHash),
+    leader: ReplicaId,
+    own: StateHash,
     answers: &BTreeMap<ReplicaId, StateHash>,
     voters: &BTreeSet<ReplicaId>,
 ) -> DivergedReplicas {
@@ -65,7 +66,7 @@ pub(crate) async fn compare_states(local: Arc<LocalReplica>) {
             shown.iter().for_each(|id| show_difference(*id, false));
             shown.clear();
         } else if let Some((index, own)) = local.cell.hashes().newest() {
-            compare_once(&local, (index, own), &mut shown).await;
+            compare_once(&local, index, own, &mut shown).await;
         }
     }
 }
@@ -73,17 +74,18 @@ pub(crate) async fn compare_states(local: Arc<LocalReplica>) {
 /// Runs one comparison. `shown` holds the members for which the divergence gauge is exported.
 async fn compare_once(
     local: &LocalReplica,
-    (index, own): (LogIndex, StateHash),
+    index: LogIndex,
+    own: StateHash,
     shown: &mut BTreeSet<ReplicaId>,
 ) {
     let membership = local.metrics().membership_config;
     let voters: BTreeSet<ReplicaId> = membership.voter_ids().collect();
     let members = local.other_members();
     let requests = members.iter().map(|(id, address)| async move {
-        Some((*id, hash_of(local, (*id, address), (index, own), false).await?))
+        Some((*id, hash_of(local, *id, address, index, own, false).await?))
     });
     let answers: BTreeMap<ReplicaId, StateHash> = join_all(requests).await.into_iter().flatten().collect();
-    match judge((local.id, own), &answers, &voters) {
+    match judge(local.id, own, &answers, &voters) {
         DivergedReplicas::Leader(other) => local.latch.trip(format!(
             "after entry {index} the local state hash is {}, but that of a majority is {}: {ADVICE}",
             hex::encode(own),
@@ -104,7 +106,7 @@ async fn compare_once(
                     index,
                     "a replica's state has diverged from the leader's: ordering it to stop"
                 );
-                hash_of(local, (*id, address), (index, own), true).await;
+                hash_of(local, *id, address, index, own, true).await;
             }
         }
     }
@@ -118,8 +120,10 @@ fn show_difference(id: ReplicaId, differs: bool) {
 /// the leader's hash has been established as correct, and a member with a different hash must stop.
 async fn hash_of(
     local: &LocalReplica,
-    (id, address): (ReplicaId, &str),
-    (index, own): (LogIndex, StateHash),
+    id: ReplicaId,
+    address: &str,
+    index: LogIndex,
+    own: StateHash,
     judged: bool,
 ) -> Option<StateHash> {
     let mut client = local.gateway_at(id, address).ok()?;
@@ -134,7 +138,8 @@ async fn hash_of(
 pub(super) async fn compare_here(
     local: &LocalReplica,
     leader: ReplicaId,
-    (index, theirs): (LogIndex, Option<StateHash>),
+    index: LogIndex,
+    theirs: Option<StateHash>,
     judged: bool,
 ) -> Option<StateHash> {
     if local.leader() != Some(leader) || local.cell.suspension().mark().is_some() {
@@ -164,7 +169,7 @@ mod tests {
     const C: StateHash = [0xc; 32];
 
     fn judged(own: StateHash, answers: &[(ReplicaId, StateHash)], voters: u64) -> DivergedReplicas {
-        judge((1, own), &answers.iter().copied().collect(), &(1..=voters).collect())
+        judge(1, own, &answers.iter().copied().collect(), &(1..=voters).collect())
     }
 
     #[test]

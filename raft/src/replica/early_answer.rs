@@ -14,7 +14,8 @@ impl ReplyPredictor {
     pub(crate) fn foretell(
         &self,
         cell: &StateCell,
-        (term, last): (u64, Option<LogIndex>),
+        term: u64,
+        last: Option<LogIndex>,
         envelope: &Envelope,
     ) -> Option<Committed> {
         if !planted(Mutant::AnswerBeforeCommit) {

@@ -187,7 +187,7 @@ impl LeaderGateway for LeaderGatewayService {
         let (source, message) = self.accept(request, |message| message.header.as_ref())?;
         let theirs = message.state_hash.as_ref().try_into().ok();
         let own =
-            divergence::compare_here(&self.core.local, source, (message.index, theirs), message.judged).await;
+            divergence::compare_here(&self.core.local, source, message.index, theirs, message.judged).await;
         let state_hash = own.map_or_else(Default::default, |own| own.to_vec().into());
         Ok(Response::new(pb::CompareStatesResponse { state_hash }))
     }

@@ -280,8 +280,9 @@ impl Proposer {
         let envelope = Envelope { format: logged.level(), time_ms, request_id, command: logged };
         #[cfg(feature = "mutants")]
         let early = {
-            let end = self.local.with_metrics(|metrics| (metrics.current_term, metrics.last_log_index));
-            self.early_answer.foretell(&self.local.cell, end, &envelope)
+            let (term, last) =
+                self.local.with_metrics(|metrics| (metrics.current_term, metrics.last_log_index));
+            self.early_answer.foretell(&self.local.cell, term, last, &envelope)
         };
         let urgency = Urgency::of(command);
         let command = match LoggedCommand::new(envelope) {

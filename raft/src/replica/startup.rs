@@ -84,7 +84,7 @@ pub(super) async fn start(
     continue_from_snapshot(&config, &blocking, &log, &snapshots).await?;
     let cell = Arc::new(StateCell::new(State::default(), Arc::clone(&archive)));
     cell.suspension().begin(&suspension, awaits_proxies);
-    let stores = stores(&config, id, &log, (&cell, &latch))?;
+    let stores = stores(&config, id, &log, &cell, &latch)?;
     let (net, callers) = net(wiring.net.take(), tls.as_ref())?;
     let partitions = wiring.partitions;
     let peers = PeerConnections::new(
@@ -92,7 +92,8 @@ pub(super) async fn start(
         config.cluster_id,
         net,
         blocking.clone(),
-        (partitions.clone(), stores.clone()),
+        partitions.clone(),
+        stores.clone(),
     );
     let machine =
         StateMachineAdapter::new(Arc::clone(&cell), snapshots.clone(), blocking.clone(), latch.clone());
@@ -158,9 +159,10 @@ fn stores(
     config: &ReplicaConfig,
     id: ReplicaId,
     log: &LogStore,
-    (cell, latch): (&Arc<StateCell>, &FatalErrorLatch),
+    cell: &Arc<StateCell>,
+    latch: &FatalErrorLatch,
 ) -> Result<StoreIdRegistry, StartError> {
-    let stores = StoreIdRegistry::new((id, config.id), log.id(), Arc::clone(cell), latch.clone())
+    let stores = StoreIdRegistry::new(id, config.id, log.id(), Arc::clone(cell), latch.clone())
         .map_err(|error| StartError::Storage(format!("failed to generate random bytes: {error}")))?;
     if config.comes_back && id == config.id && log.is_pristine() {
         stores.be_nameless();

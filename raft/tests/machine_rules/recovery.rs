@@ -66,7 +66,7 @@ impl Restore {
         self.records.iter().for_each(|record| books.add(record.clone()).unwrap());
         self.read.iter().for_each(|number| books.finish_node(node(*number), vec![vec![1]], Vec::new()));
         let now = (self.now_ms, &mut StdRng::seed_from_u64(self.now_ms));
-        let report = books.apply((&mut state, &*archive), now, self.void, &mut |_| Ok(())).unwrap();
+        let report = books.apply(&mut state, &*archive, now, self.void, &mut |_| Ok(())).unwrap();
         assert!(State::decode_snapshot(&state.encode_snapshot()).unwrap() == state);
         let mut world = MachineHarness { state, archive, time_ms: self.now_ms, ..self.backup.clone() };
         world.next_term();
@@ -283,7 +283,7 @@ fn a_gap_up_to_the_restore_ends_at_the_restored_log_time_if_the_journals_are_ahe
     };
     books.finish_node(node(1), Vec::new(), vec![gap]);
     books
-        .apply((&mut state, &archive), (LATE_MS, &mut StdRng::seed_from_u64(1)), false, &mut |_| Ok(()))
+        .apply(&mut state, &archive, (LATE_MS, &mut StdRng::seed_from_u64(1)), false, &mut |_| Ok(()))
         .unwrap();
     assert_eq!(
         (state.restore.restore_gaps()[0].to_ms, state.time_ms()),

@@ -84,7 +84,7 @@ pub(super) fn run(args: &SimulateArgs) -> ExitCode {
                     let result = run_seed(args, seed);
                     // Rerun the seed before taking the lock, so that other workers are not blocked.
                     let kept = keep_trace(args, seed, &result);
-                    add(args, seed, (result, kept), &mut sum.lock());
+                    add(args, seed, result, kept, &mut sum.lock());
                 }
             });
         }
@@ -114,7 +114,8 @@ fn run_seed(args: &SimulateArgs, seed: u64) -> Result<SeedReport, String> {
 fn add(
     args: &SimulateArgs,
     seed: u64,
-    (result, kept): (Result<SeedReport, String>, Option<String>),
+    result: Result<SeedReport, String>,
+    kept: Option<String>,
     sum: &mut BatchTotals,
 ) {
     sum.seeds += 1;

@@ -57,7 +57,8 @@ impl Connection {
     /// packet never overtakes an earlier one on its stream, and packets sent at the same time arrive together.
     pub(super) fn arrival(
         &mut self,
-        (to, stream): (ConnectionEnd, StreamId),
+        to: ConnectionEnd,
+        stream: StreamId,
         now: SimTime,
         alone: impl FnOnce() -> SimTime,
     ) -> SimTime {

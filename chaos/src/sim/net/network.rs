@@ -374,11 +374,11 @@ impl NetworkState {
         let rng = &mut self.rng;
         let fate = PacketFate::draw(conditions, rng, &packet);
         let stream = if conditions.in_order { StreamId::NONE } else { packet.stream };
-        let arrives = connection.arrival((packet.to, stream), at, || at + conditions.delay(rng));
+        let arrives = connection.arrival(packet.to, stream, at, || at + conditions.delay(rng));
         match fate {
             PacketFate::Arrives => {}
             PacketFate::Lost => return self.lose_answer(packet.connection, at, arrives),
-            PacketFate::Strays(longer) => return self.stray((from, to), packet, at, (arrives, longer)),
+            PacketFate::Strays(longer) => return self.stray((from, to), packet, at, arrives, longer),
         }
         let copy = if conditions.duplicate > 0.0 {
             connection.second_arrival(&packet, || random::chance(rng, conditions.duplicate))

@@ -56,7 +56,8 @@ impl PaymentsHost {
     /// Starts the host, which pays through these nodes and calls the replicas at these addresses.
     #[must_use]
     pub fn start(
-        (id, network): (HostId, &Network),
+        id: HostId,
+        network: &Network,
         now: SimTime,
         payments: &PaymentWorkload,
         peers: Vec<Arc<dyn FrontPeer>>,

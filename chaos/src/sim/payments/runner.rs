@@ -104,7 +104,7 @@ impl PaymentRunner {
         if is_flooded {
             self.flood_invoice(&invoice.payment_request, amount, rng).await;
         }
-        self.pay_as(kind, (&invoice, hash), (amount, open), rng).await;
+        self.pay_as(kind, &invoice, hash, amount, open, rng).await;
         drop(dealing);
         if let Some(watching) = watching {
             // The panic hook reports a panic in the lookup task.
@@ -115,8 +115,10 @@ impl PaymentRunner {
     async fn pay_as(
         &self,
         kind: PaymentKind,
-        (invoice, hash): (&AddInvoiceResponse, PaymentHash),
-        (amount, open): (u64, bool),
+        invoice: &AddInvoiceResponse,
+        hash: PaymentHash,
+        amount: u64,
+        open: bool,
         rng: &mut StdRng,
     ) {
         let plan = |label: &str, parts| PaymentPlan::new(label, invoice.payment_request.clone(), parts);

@@ -155,7 +155,8 @@ impl Disaster {
             replicas.into(),
             &lnds,
             payments::BlindedIssuer::new(&fronts.keys, &lnds, &chain),
-            (trace.clone(), coverage.clone()),
+            trace.clone(),
+            coverage.clone(),
             rng.random(),
         );
         Self {

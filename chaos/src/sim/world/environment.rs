@@ -103,7 +103,8 @@ impl Environment {
         let replicas = ids.iter().map(|id| (*id, replica_host::api_of(*id))).collect();
         network.name(&RECEIVER.to_string(), clients);
         let payers = PaymentsHost::start(
-            (clients, &network),
+            clients,
+            &network,
             SimTime::ZERO,
             &payments,
             peers,

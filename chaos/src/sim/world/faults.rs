@@ -95,7 +95,7 @@ impl ActiveFaults {
     }
 
     /// Schedules the restoration of the default conditions for one network direction.
-    pub(super) fn conditions_end_in(&mut self, now: SimTime, time: Duration, (from, to): (HostId, HostId)) {
+    pub(super) fn conditions_end_in(&mut self, now: SimTime, time: Duration, from: HostId, to: HostId) {
         self.ends_in(now, time, FaultRecoveryAction::NetConditions(from, to));
     }
 

@@ -115,7 +115,7 @@ impl World {
         self.env.coverage.met_times(Condition::FailedAndClaimed, claimed);
         let mut told = BTreeSet::new();
         for violation in check::check(&payments, &view) {
-            trace_invoice(&self.env, &violation.evidence, (&payments, &view), &mut told);
+            trace_invoice(&self.env, &violation.evidence, &payments, &view, &mut told);
             self.env.violated(format!("{}: {}", violation.rule, violation.evidence));
         }
         newest
@@ -264,7 +264,8 @@ fn only_lost_holds_are_left(env: &Environment) -> bool {
 fn trace_invoice(
     env: &Environment,
     evidence: &str,
-    (payments, view): (&[PaymentRecord], &ClusterView),
+    payments: &[PaymentRecord],
+    view: &ClusterView,
     told: &mut BTreeSet<usize>,
 ) {
     for (number, payment) in payments.iter().enumerate() {

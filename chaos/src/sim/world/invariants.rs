@@ -129,10 +129,10 @@ impl InvariantChecker {
             let before = known;
             if seen.status.has_changed().unwrap_or(false) {
                 let status = seen.status.borrow_and_update().clone();
-                self.check_status(now, (at, id), &status, &mut known);
+                self.check_status(now, at, id, &status, &mut known);
             }
             if seen.applied.has_changed().unwrap_or(false) {
-                if self.check_level(now, id, (seen, host_level), &mut known) {
+                if self.check_level(now, id, seen, host_level, &mut known) {
                     coverage.met_if(Condition::LevelRose, upgraded);
                     trace.event(now, column, format_args!("feature level {}", known.level));
                 }
@@ -158,7 +158,8 @@ impl InvariantChecker {
     fn check_status(
         &mut self,
         now: SimTime,
-        (at, id): (usize, ReplicaId),
+        at: usize,
+        id: ReplicaId,
         status: &RaftStatus,
         known: &mut ObservedStatus,
     ) {
@@ -219,7 +220,7 @@ impl InvariantChecker {
             self.violations.add(now, format!("replica {id}: {wrong}"));
         }
         self.logs.applied(id, at);
-        self.check_applied(now, id, (at.index, hash), known);
+        self.check_applied(now, id, at.index, hash, known);
         hash
     }
 
@@ -227,7 +228,8 @@ impl InvariantChecker {
         &mut self,
         now: SimTime,
         id: ReplicaId,
-        (index, hash): (LogIndex, [u8; 32]),
+        index: LogIndex,
+        hash: [u8; 32],
         known: &mut ObservedStatus,
     ) {
         if index < known.applied {
@@ -247,7 +249,8 @@ impl InvariantChecker {
         &mut self,
         now: SimTime,
         id: ReplicaId,
-        (seen, knows): (&RunningReplica, u16),
+        seen: &RunningReplica,
+        knows: u16,
         known: &mut ObservedStatus,
     ) -> bool {
         let level = seen.read(State::feature_level);

@@ -87,7 +87,7 @@ fn booked(pages: &[ExportLedgerResponse]) -> Result<BTreeMap<Place, i64>, String
     Ok(sums)
 }
 
-fn add(moved: &mut Movements, lnd: &LndHost, hash: &[u8], (lowest, highest): (i64, i64)) {
+fn add(moved: &mut Movements, lnd: &LndHost, hash: &[u8], lowest: i64, highest: i64) {
     let sum = moved.entry((hex::encode(lnd.node().0), hex::encode(hash))).or_default();
     *sum = (sum.0 + lowest, sum.1 + highest);
 }
@@ -101,7 +101,7 @@ pub(super) fn incoming(lnds: &[LndHost], gaps: &[RestoreGap]) -> Movements {
             if htlc.node_paid && !is_own(&htlc) && htlc.outgoing_requested_chan_id != FORWARD_CHANNEL {
                 let msat = htlc.incoming_amount_msat.cast_signed();
                 let lowest = if has_gap || is_claimed_unasked(&htlc) { 0 } else { msat };
-                add(&mut moved, lnd, &htlc.payment_hash, (lowest, msat));
+                add(&mut moved, lnd, &htlc.payment_hash, lowest, msat);
             }
         }
     }
@@ -123,7 +123,7 @@ fn add_outgoing(env: &Environment, moved: &mut Movements) {
             env.coverage.met_if(Condition::SendPartlySettled, payout.amount_msat < whole_msat);
             let most_msat = if may_count_whole { whole_msat } else { payout.amount_msat };
             let net = |msat: u64| -(msat + payout.fee_msat).cast_signed();
-            add(moved, lnd, &payout.payment_hash, (net(most_msat), net(payout.amount_msat)));
+            add(moved, lnd, &payout.payment_hash, net(most_msat), net(payout.amount_msat));
         }
     }
 }

@@ -260,13 +260,13 @@ impl LogChecker {
     fn term_at_a_quorum(&self, index: LogIndex) -> Result<Option<u64>, String> {
         let terms: BTreeSet<u64> = self.all_disks().filter_map(|disk| disk.term_at(index)).collect();
         let durable = |has: &dyn Fn(&DurableLog, u64) -> bool| {
-            terms.iter().copied().find(|term| self.is_durable((index, *term), |disk| has(disk, *term)))
+            terms.iter().copied().find(|term| self.is_durable(index, *term, |disk| has(disk, *term)))
         };
         if let Some(term) = durable(&|disk, term| disk.term_at(index) == Some(term)) {
             return Ok(Some(term));
         }
         let in_snapshots = |disk: &DurableLog| disk.has_purged(index);
-        if self.is_durable((index, u64::MAX), in_snapshots)
+        if self.is_durable(index, u64::MAX, in_snapshots)
             || durable(&|disk, term| disk.has(index, term)).is_some()
         {
             return Ok(None);
@@ -278,7 +278,7 @@ impl LogChecker {
 
     /// Returns whether an entry is durable on a quorum of any membership that could have been in effect at its commit:
     /// the latest membership at or before its index, or a later one that was already in the leader's log.
-    fn is_durable(&self, (index, term): (LogIndex, u64), has: impl Fn(&DurableLog) -> bool) -> bool {
+    fn is_durable(&self, index: LogIndex, term: u64, has: impl Fn(&DurableLog) -> bool) -> bool {
         let has = |id| self.all_disks().any(|disk| disk.id == id && has(disk));
         let own = self.voters.get(&(index, term));
         let earlier =

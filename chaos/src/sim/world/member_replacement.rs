@@ -60,12 +60,7 @@ pub(super) struct MemberReplacement {
 }
 
 impl MemberReplacement {
-    fn begin(
-        at: usize,
-        (old, new): (ReplicaId, ReplicaId),
-        step: ReplacementStep,
-        next_try: SimTime,
-    ) -> Self {
+    fn begin(at: usize, old: ReplicaId, new: ReplicaId, step: ReplacementStep, next_try: SimTime) -> Self {
         let (enrolled, was_removed) = (false, false);
         Self { at, old, new, step, next_try, enrolled, was_removed, again_at: None, pending: None }
     }
@@ -146,7 +141,7 @@ impl ReplacementQueue {
             .any(|seen| seen.read(|state| state.cluster.members.store_of(old).is_some()));
         lose_disk(supervisor, at);
         let (step, next_try) = (if named { ComeBack } else { BeRefused }, supervisor.env.now);
-        let begun = MemberReplacement::begin(at, (old, new), step, next_try);
+        let begun = MemberReplacement::begin(at, old, new, step, next_try);
         self.queue.push_back(MemberReplacement { enrolled, ..begun });
         true
     }
@@ -166,7 +161,7 @@ impl ReplacementQueue {
             let (old, new, next_try) = (env.hosts[at].id(), self.next_id(env), env.now);
             let step = Leave;
             env.log_replica(at, format_args!("is scheduled for removal"));
-            let begun = MemberReplacement::begin(at, (old, new), step, next_try);
+            let begun = MemberReplacement::begin(at, old, new, step, next_try);
             self.queue.push_back(MemberReplacement { was_removed: true, ..begun });
         }
         true
@@ -192,7 +187,7 @@ impl ReplacementQueue {
         self.taken_back.remove(&old);
         if !self.expects_refusal(at) {
             let (new, step, next_try) = (self.next_id(env), BeRefused, env.now);
-            self.queue.push_front(MemberReplacement::begin(at, (old, new), step, next_try));
+            self.queue.push_front(MemberReplacement::begin(at, old, new, step, next_try));
         }
         let Some(now) = self.queue.front_mut() else { return };
         (now.step, now.next_try) = (Add, env.now);

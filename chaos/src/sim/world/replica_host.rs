@@ -84,7 +84,8 @@ impl SharedReplicaConfig {
 
     fn config(
         &self,
-        (id, comes_back): (ReplicaId, bool),
+        id: ReplicaId,
+        comes_back: bool,
         initial_members: BTreeMap<ReplicaId, String>,
     ) -> ReplicaConfig {
         let nowhere = PathBuf::from("/nonexistent");
@@ -380,7 +381,7 @@ impl ReplicaHost {
         let life = Arc::clone(&self.life);
         let start = ReplicaProcess {
             id: self.id,
-            config: self.cluster.config((self.seat, self.named), self.initial_members.clone()),
+            config: self.cluster.config(self.seat, self.named, self.initial_members.clone()),
             running: Arc::clone(&self.cluster.running),
             feature_level_max: self.feature_level_max(),
             fronts: Arc::clone(&self.cluster.fronts),

@@ -163,6 +163,6 @@ pub(super) fn let_owner_lag(
     let (breaks, ends) = (faults.time(200..=800), faults.time(3_500..=5_000));
     let taken_ms = faults.rng.random_range(600..=1_800);
     faults.lnd_ends_in(env.now, breaks, LndFaultStep::Cut(lnd, taken_ms));
-    faults.conditions_end_in(env.now, ends, (from, to));
+    faults.conditions_end_in(env.now, ends, from, to);
     true
 }

@@ -23,7 +23,7 @@ pub(super) fn replay_everything(env: &Environment, checker: &InvariantChecker) {
     let Some((id, seen)) = first else { return };
     let (upto, theirs) = seen.read(|state| (state.applied(), digest_of(state)));
     let replayed = checker.replay(upto, &env.coverage).map(|state| digest_of(&state));
-    if let Some(problem) = replay_mismatch(replayed, (id, theirs)) {
+    if let Some(problem) = replay_mismatch(replayed, id, theirs) {
         env.violated(format!("{problem} (up to entry {} of term {})", upto.index, upto.term));
     }
 }
@@ -38,7 +38,8 @@ fn digest_of(state: &State) -> StateDigest {
 /// Returns a violation if the replay failed or its result differs from a replica's state.
 fn replay_mismatch(
     replayed: Result<StateDigest, String>,
-    (id, theirs): (ReplicaId, StateDigest),
+    id: ReplicaId,
+    theirs: StateDigest,
 ) -> Option<String> {
     match replayed {
         Ok(replayed) if replayed == theirs => None,
@@ -82,13 +83,13 @@ mod tests {
 
     #[test]
     fn a_state_that_differs_from_the_log_replay_is_reported() {
-        let of = |replayed: StateDigest| replay_mismatch(Ok(replayed), (2, after(5, 1, 5_000)));
+        let of = |replayed: StateDigest| replay_mismatch(Ok(replayed), 2, after(5, 1, 5_000));
         assert_eq!(of(after(5, 1, 5_000)), None);
         let text = "replaying the whole Raft log gives a different state than on replica 2";
         for other in [after(4, 1, 5_000), after(5, 2, 5_000), after(5, 1, 5_001)] {
             assert_eq!(of(other).as_deref(), Some(text));
         }
-        let cannot = replay_mismatch(Err("entry 3 is missing".into()), (2, after(5, 1, 5_000)));
+        let cannot = replay_mismatch(Err("entry 3 is missing".into()), 2, after(5, 1, 5_000));
         assert_eq!(cannot.as_deref(), Some("entry 3 is missing"));
     }
 

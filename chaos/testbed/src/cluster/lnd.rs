@@ -87,8 +87,7 @@ impl Lnd {
             let spot = options.site.spot(Host::Lnd(number)).await?;
             let socket = ready.tls_cert.with_file_name("mux.sock");
             let proxy =
-                ProxyProcess::start_for_cln(&options.proxy_executable(), (&spot, dir), &alias, &socket)
-                    .await?;
+                ProxyProcess::start_for_cln(&options.proxy_executable(), &spot, dir, &alias, &socket).await?;
             (ready.tls_cert, ready.macaroon) = proxy.cln_credentials();
             Some(proxy)
         } else if options.lnd_proxies {

@@ -79,7 +79,7 @@ impl ProxyProcess {
             "[lnd]\naddress = \"{}\"\npeer_address = \"{}\"\ntls_cert = {tls_cert:?}\ntls_key = {tls_key:?}\nmacaroon = {:?}\n{sections}",
             lnd.grpc, lnd.peer_address, lnd.macaroon,
         );
-        Self::start_with(executable, (spot, dir), (lnd.alias, &node), interceptors)
+        Self::start_with(executable, spot, dir, lnd.alias, &node, interceptors)
     }
 
     /// Starts a proxy for the Core Lightning plugin at `socket`, and waits until it has created its credentials.
@@ -88,12 +88,13 @@ impl ProxyProcess {
     /// As [`Self::start`].
     pub async fn start_for_cln(
         executable: &Executable,
-        (spot, dir): (&ProcessPlacement, &Path),
+        spot: &ProcessPlacement,
+        dir: &Path,
         alias: &str,
         socket: &Path,
     ) -> Result<Self, ClusterError> {
         let node = format!("[cln]\nsocket = {socket:?}\ncredentials_dir = \"proxy-{alias}.credentials\"\n");
-        let proxy = Self::start_with(executable, (spot, dir), (alias, &node), 0)?;
+        let proxy = Self::start_with(executable, spot, dir, alias, &node, 0)?;
         let exist = || std::future::ready(proxy.cln_credentials().1.exists().then_some(()));
         until("the proxy has created its credentials", START_TIMEOUT, exist).await?;
         Ok(proxy)
@@ -109,8 +110,10 @@ impl ProxyProcess {
     /// `node` is the section of the configuration that names the node.
     fn start_with(
         executable: &Executable,
-        (spot, dir): (&ProcessPlacement, &Path),
-        (alias, node): (&str, &str),
+        spot: &ProcessPlacement,
+        dir: &Path,
+        alias: &str,
+        node: &str,
         interceptors: usize,
     ) -> Result<Self, ClusterError> {
         let free = ports::free(interceptors + 2)?;
@@ -127,7 +130,7 @@ impl ProxyProcess {
         }
         std::fs::write(&config, text)?;
         let logs = dir.join("logs");
-        let process = launch(&name, executable, &config, &[], (&spot.enter, &logs))?;
+        let process = launch(&name, executable, &config, &[], &spot.enter, &logs)?;
         let (executable, enter) = (executable.clone(), spot.enter.clone());
         Ok(Self {
             name,
@@ -282,7 +285,7 @@ impl ProxyProcess {
     /// # Errors
     /// The process cannot be started.
     pub fn launch_another(&self, name: &str, flags: &[&str]) -> Result<Process, ProcessError> {
-        launch(name, &self.executable, &self.config, flags, (&self.enter, &self.logs))
+        launch(name, &self.executable, &self.config, flags, &self.enter, &self.logs)
     }
 
     /// Waits until another process has taken over, and the previous one has stopped serving.
@@ -336,7 +339,8 @@ fn launch(
     executable: &Executable,
     config: &Path,
     flags: &[&str],
-    (enter, logs): (&[OsString], &Path),
+    enter: &[OsString],
+    logs: &Path,
 ) -> Result<Process, ProcessError> {
     let mut arguments: Vec<OsString> =
         vec!["__muxd".into(), "proxy".into(), "--config".into(), config.into()];

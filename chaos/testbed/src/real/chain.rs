@@ -46,7 +46,7 @@ impl Chain {
         std::fs::write(dir.join("btcd.conf"), "")?;
         let [rpc, peers] = free_ports()?;
         let more = follow.map(|other| format!("--connect={}", other.peers));
-        let process = launch(&executable, &dir, network, (rpc, peers), more)?;
+        let process = launch(&executable, &dir, network, rpc, peers, more)?;
         let chain = Self { process, rpc, peers, cert, dir, executable, network };
         chain.serves().await?;
         Ok(chain)
@@ -56,7 +56,7 @@ impl Chain {
     pub(super) async fn restart_for(&mut self, address: &str) -> Result<()> {
         self.process.terminate(TIMEOUT).await?;
         let mining = Some(format!("--miningaddr={address}"));
-        self.process = launch(&self.executable, &self.dir, self.network, (self.rpc, self.peers), mining)?;
+        self.process = launch(&self.executable, &self.dir, self.network, self.rpc, self.peers, mining)?;
         self.serves().await
     }
 
@@ -134,7 +134,8 @@ fn launch(
     executable: &Executable,
     dir: &Path,
     network: &str,
-    (rpc, peers): (SocketAddr, SocketAddr),
+    rpc: SocketAddr,
+    peers: SocketAddr,
     more: Option<String>,
 ) -> Result<Process> {
     let at = |name: &str| dir.join(name).display().to_string();

@@ -6,7 +6,7 @@ use serde_json::json;
 
 scenario!(lnd_holds: two_of_three_initial_members_collect_a_hold_invoice_after_a_force_close);
 async fn two_of_three_initial_members_collect_a_hold_invoice_after_a_force_close(backend: Backend) {
-    let network = Network::with_cluster(backend, (1, None), (&["payer"], PAYER), (&["alice"], &[])).await;
+    let network = Network::with_cluster(backend, 1, None, (&["payer"], PAYER), (&["alice"], &[])).await;
     let network = Network::connect(network, true).await;
     let status = network.muxcli("status").await;
     assert_eq!(status["members"][2]["reachable"], json!(false), "{status}");

@@ -82,17 +82,17 @@ async fn measure_all(net: &HubNetwork, defence: Defence, slots: usize, at_once: 
     let (mut jammer, batch, mut all) = (Jammer::new(net).await, (slots / 8).max(8), Vec::new());
     let rejected = async || net.status().await["forwards"]["last_day"]["rejected"].as_u64().unwrap();
     let before = rejected().await;
-    all.push(measure(net, &mut jammer, (defence, &[]), at_once).await);
+    all.push(measure(net, &mut jammer, defence, &[], at_once).await);
     if defence == Defence::Firewall {
         assert_eq!(rejected().await, before, "nothing is refused without an attack");
     }
     jammer.fill(Attack::Parts, batch).await;
-    all.push(measure(net, &mut jammer, (defence, &[Attack::Parts]), at_once).await);
+    all.push(measure(net, &mut jammer, defence, &[Attack::Parts], at_once).await);
     jammer.fill(Attack::Forwards, batch).await;
-    all.push(measure(net, &mut jammer, (defence, &[Attack::Parts, Attack::Forwards]), at_once).await);
+    all.push(measure(net, &mut jammer, defence, &[Attack::Parts, Attack::Forwards], at_once).await);
     jammer.stop(Attack::Parts).await;
     jammer.fill(Attack::Forwards, batch).await;
-    all.push(measure(net, &mut jammer, (defence, &[Attack::Forwards]), at_once).await);
+    all.push(measure(net, &mut jammer, defence, &[Attack::Forwards], at_once).await);
     jammer.stop(Attack::Forwards).await;
     all
 }
@@ -100,7 +100,8 @@ async fn measure_all(net: &HubNetwork, defence: Defence, slots: usize, at_once: 
 async fn measure(
     net: &HubNetwork,
     jammer: &mut Jammer<'_>,
-    (defence, attacks): (Defence, &'static [Attack]),
+    defence: Defence,
+    attacks: &'static [Attack],
     at_once: usize,
 ) -> Measurement {
     let payments = if defence == Defence::Firewall { PAYMENTS } else { COMPARED_PAYMENTS };

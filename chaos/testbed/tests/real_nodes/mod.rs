@@ -129,7 +129,7 @@ impl Network {
     /// Starts a payer and a front node with a proxy, and replicas that hold the feature level.
     pub async fn start_at_level(backend: Backend, level: u16) -> Self {
         let network =
-            Self::with_cluster(backend, (0, Some(level)), (&["payer"], PAYER), (&["alice"], &[])).await;
+            Self::with_cluster(backend, 0, Some(level), (&["payer"], PAYER), (&["alice"], &[])).await;
         Self::connect(network, true).await
     }
 
@@ -179,12 +179,13 @@ impl Network {
         payers: (&[&'static str], &[&str]),
         fronts: (&[&'static str], &[&str]),
     ) -> Self {
-        Self::with_cluster(backend, (0, None), payers, fronts).await
+        Self::with_cluster(backend, 0, None, payers, fronts).await
     }
 
     async fn with_cluster(
         backend: Backend,
-        (absent_replicas, level_hold): (u16, Option<u16>),
+        absent_replicas: u16,
+        level_hold: Option<u16>,
         (payers, payer_flags): (&[&'static str], &[&str]),
         (fronts, front_flags): (&[&'static str], &[&str]),
     ) -> Self {

@@ -276,7 +276,7 @@ async fn next_state(updates: &mut rpc::Subscription<Payment>, hash: &str, is_fin
 }
 
 /// Pays a hold invoice, and returns what each call shows while it is held and after it is settled or cancelled.
-async fn states(setup: &Payouts, (sender, other): (&RpcClient, &RpcClient), settles: bool) -> Vec<Payment> {
+async fn states(setup: &Payouts, sender: &RpcClient, other: &RpcClient, settles: bool) -> Vec<Payment> {
     let (shop, preimage) = (&setup.network.payers[1].client, Preimage(rand::random()));
     let payment_hash = bytes::Bytes::from(preimage.payment_hash().0.to_vec());
     let request = AddHoldInvoiceRequest { hash: payment_hash.clone(), value: 1_000, ..Default::default() };
@@ -321,8 +321,8 @@ async fn every_subscription_reports_the_same_payment_states_as_lnd(backend: Back
     let setup = start(backend).await;
     let [alice, replica] = both(&setup);
     for settles in [true, false] {
-        let lnd = Box::pin(states(&setup, (alice, alice), settles)).await;
-        assert_eq!(Box::pin(states(&setup, (replica, &setup.clients[1]), settles)).await, lnd);
+        let lnd = Box::pin(states(&setup, alice, alice, settles)).await;
+        assert_eq!(Box::pin(states(&setup, replica, &setup.clients[1], settles)).await, lnd);
     }
     setup.network.end().await;
 }

@@ -36,7 +36,7 @@ pub fn launch(executable: &Executable, dir: &Path, lnd: &Lnd, macaroon: &Path) -
 /// Starts a proxy and waits until it has reached CLN's plugin.
 pub async fn start_for_cln(executable: &Executable, dir: &Path, cln: &Cln) -> ProxyProcess {
     let (place, dir, socket) = (ProcessPlacement::here(), dir.join(cln.name), cln.dir.join("mux.sock"));
-    let proxy = ProxyProcess::start_for_cln(executable, (&place, &dir), cln.name, &socket).await.unwrap();
+    let proxy = ProxyProcess::start_for_cln(executable, &place, &dir, cln.name, &socket).await.unwrap();
     wait_attached(&proxy).await;
     proxy
 }

@@ -161,19 +161,18 @@ fn restore(
             };
             let save =
                 |request: &RestoreRequest<'_>| request.save_base(&temporary.path).map_err(anyhow::Error::msg);
-            (restorer.with_request((&configs, seed), (None, None), save)?, Some(temporary))
+            (restorer.with_request(&configs, seed, None, None, save)?, Some(temporary))
         }
     };
     let source = BackupFile { path: &path, identity: args.identity.as_deref(), formats };
     let backup = VerifiedBackup::new(&source, Some(&key)).map_err(anyhow::Error::msg)?;
-    let restore_into = |configs: &[PathBuf],
-                        mut work: Option<WorkDirectory>,
-                        check_files: Option<FileCheck<'_>>| {
-        let report = restorer
-            .with_request((configs, seed), (work.as_ref(), check_files), |request| request.run(&backup))?;
-        work.iter_mut().for_each(|work| work.is_kept = !args.dry_run);
-        Ok(report)
-    };
+    let restore_into =
+        |configs: &[PathBuf], mut work: Option<WorkDirectory>, check_files: Option<FileCheck<'_>>| {
+            let report = restorer
+                .with_request(configs, seed, work.as_ref(), check_files, |request| request.run(&backup))?;
+            work.iter_mut().for_each(|work| work.is_kept = !args.dry_run);
+            Ok(report)
+        };
     let Some((file, _)) = file else { return restore_into(&given, first_work.flatten(), None) };
     let compare = |state: &State| file.compare_with(state).map_err(anyhow::Error::msg);
     let known = Mutex::new(compare(&backup.summary.state)?);
@@ -224,8 +223,10 @@ impl Restorer<'_> {
     /// Calls `run` with the request for the replicas of `configs`. The seed's keys come with a description of its source.
     fn with_request<T>(
         &self,
-        (configs, (keys, seed_source)): (&[PathBuf], (&Arc<ClusterKeys>, &str)),
-        (work, check_files): (Option<&WorkDirectory>, Option<FileCheck<'_>>),
+        configs: &[PathBuf],
+        (keys, seed_source): (&Arc<ClusterKeys>, &str),
+        work: Option<&WorkDirectory>,
+        check_files: Option<FileCheck<'_>>,
         run: impl FnOnce(&RestoreRequest<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let args = self.args;

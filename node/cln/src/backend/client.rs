@@ -71,7 +71,7 @@ impl PluginClient {
     pub(super) async fn open(socket: Socket) -> Result<(Self, PluginMessages), Status> {
         let ((frames, unsent), (received, inbox)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(QUEUED_MAX));
         let (waiters, closed) = (Waiters::default(), CancellationToken::new());
-        let transfer = transfer(socket, (frames.clone(), unsent), received, Arc::clone(&waiters));
+        let transfer = transfer(socket, frames.clone(), unsent, received, Arc::clone(&waiters));
         let token = closed.clone();
         task::spawn(async move {
             token.run_until_cancelled(transfer).await;
@@ -148,7 +148,8 @@ pub(super) fn lost() -> Status {
 
 async fn transfer(
     socket: Socket,
-    (frames, unsent): (mpsc::Sender<String>, mpsc::Receiver<String>),
+    frames: mpsc::Sender<String>,
+    unsent: mpsc::Receiver<String>,
     received: mpsc::Sender<FromPlugin>,
     waiters: Waiters,
 ) {

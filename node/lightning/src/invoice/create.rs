@@ -173,7 +173,7 @@ pub fn create(
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
-    create_with_entry_hops(keys, network, (spec, &BTreeMap::new()), Issuer::default(), now_s, rng)
+    create_with_entry_hops(keys, network, spec, &BTreeMap::new(), Issuer::default(), now_s, rng)
 }
 
 /// Creates an invoice like [`create`]. The hint of a front node in `entry_hops` gets two hops: the given one, from a
@@ -181,13 +181,14 @@ pub fn create(
 pub fn create_with_entry_hops(
     keys: &ClusterKeys,
     network: Network,
-    (spec, entry_hops): (&InvoiceSpec, &BTreeMap<NodePubkey, Hint>),
+    spec: &InvoiceSpec,
+    entry_hops: &BTreeMap<NodePubkey, Hint>,
     issuer: Issuer,
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
     let (secret, hash, terms) = issue_secret(keys, spec, issuer, now_s, rng)?;
-    let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?;
+    let payment_request = sign(keys, network, spec, entry_hops, now_s, &hash, &secret)?;
     Ok(IssuedInvoice { payment_request, hash, secret, terms })
 }
 
@@ -236,9 +237,10 @@ pub fn recreate(
     network: Network,
     spec: &InvoiceSpec,
     created_s: u64,
-    (hash, secret): (&PaymentHash, &PaymentSecret),
+    hash: &PaymentHash,
+    secret: &PaymentSecret,
 ) -> Result<String, InvoiceError> {
-    sign(keys, network, (spec, &BTreeMap::new()), created_s, (hash, secret))
+    sign(keys, network, spec, &BTreeMap::new(), created_s, hash, secret)
 }
 
 fn check(spec: &InvoiceSpec) -> Result<(), InvoiceError> {
@@ -278,9 +280,11 @@ fn check_hints(hints: &[Hint]) -> Result<(), InvoiceError> {
 fn sign(
     keys: &ClusterKeys,
     network: Network,
-    (spec, entry_hops): (&InvoiceSpec, &BTreeMap<NodePubkey, Hint>),
+    spec: &InvoiceSpec,
+    entry_hops: &BTreeMap<NodePubkey, Hint>,
     now_s: u64,
-    (hash, secret): (&PaymentHash, &PaymentSecret),
+    hash: &PaymentHash,
+    secret: &PaymentSecret,
 ) -> Result<String, InvoiceError> {
     let description = match &spec.description {
         InvoiceDescription::Plain(text) => Bolt11InvoiceDescription::Direct(

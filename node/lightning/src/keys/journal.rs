@@ -27,7 +27,7 @@ pub struct JournalKey(pub(super) Zeroizing<[u8; 32]>);
 impl JournalKey {
     /// Encrypts a record for the journal of a front node.
     pub fn seal(&self, node: &NodePubkey, record: &JournalRecord, rng: &mut impl CryptoRng) -> SealedRecord {
-        self.seal_bytes((RECORD, node, record.origin().time_ms), record.encode(), rng)
+        self.seal_bytes(RECORD, node, record.origin().time_ms, record.encode(), rng)
     }
 
     /// Decrypts a record. Returns `None` if it was changed, or is from another seed, front node or format.
@@ -44,7 +44,7 @@ impl JournalKey {
         chunk: Vec<u8>,
         rng: &mut impl CryptoRng,
     ) -> SealedRecord {
-        self.seal_bytes((LOG_CHUNK, node, time_ms), chunk, rng)
+        self.seal_bytes(LOG_CHUNK, node, time_ms, chunk, rng)
     }
 
     /// Decrypts a chunk of the Raft log, like [`Self::open`].
@@ -61,7 +61,7 @@ impl JournalKey {
         piece: Vec<u8>,
         rng: &mut impl CryptoRng,
     ) -> SealedRecord {
-        self.seal_bytes((BASE_PIECE, node, time_ms), piece, rng)
+        self.seal_bytes(BASE_PIECE, node, time_ms, piece, rng)
     }
 
     /// Decrypts a piece of a base, like [`Self::open`].
@@ -92,7 +92,9 @@ impl JournalKey {
 
     fn seal_bytes(
         &self,
-        (version, node, time_ms): (u8, &NodePubkey, u64),
+        version: u8,
+        node: &NodePubkey,
+        time_ms: u64,
         mut body: Vec<u8>,
         rng: &mut impl CryptoRng,
     ) -> SealedRecord {

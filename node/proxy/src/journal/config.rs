@@ -47,7 +47,8 @@ impl JournalConfig {
     pub(crate) fn read(
         reader: &mut ConfigReader<'_>,
         given: &mut Dict,
-        (base, state_dir): (&Path, &Path),
+        base: &Path,
+        state_dir: &Path,
         has_cluster: bool,
         problems: &mut Vec<Problem>,
     ) -> Option<Self> {

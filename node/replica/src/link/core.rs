@@ -320,10 +320,10 @@ impl LinkCore {
 
     fn propose(&mut self, pending: PendingProposal, command: Command) {
         let id = self.fresh_id();
-        self.propose_as((id, Vec::new()), pending, command);
+        self.propose_as(id, Vec::new(), pending, command);
     }
 
-    fn propose_as(&mut self, (id, spans): (u64, Vec<Span>), pending: PendingProposal, command: Command) {
+    fn propose_as(&mut self, id: u64, spans: Vec<Span>, pending: PendingProposal, command: Command) {
         self.proposals.insert(id, pending);
         self.outputs.push_back(LinkOutput::Propose { id, spans, command });
     }
@@ -341,7 +341,7 @@ impl LinkCore {
             PendingProposal::Report { stream } => self.report_done(stream, &committed.reply),
             PendingProposal::LinkDown => {}
             PendingProposal::Htlcs { stream, htlcs } => {
-                self.htlcs_committed((id, stream), &htlcs, &committed.reply, state, now);
+                self.htlcs_committed(id, stream, &htlcs, &committed.reply, state, now);
             }
             PendingProposal::Finals { htlcs, .. } => self.finals.done(&htlcs, &committed.reply, now),
         }
@@ -360,7 +360,7 @@ impl LinkCore {
             PendingProposal::LinkDown => self.down_retry_at = retry_at,
             PendingProposal::Report { .. } => self.report_retry_at = retry_at,
             PendingProposal::Htlcs { stream, htlcs } => {
-                self.requeue_htlcs((id, stream), &htlcs, maybe, retry_at)
+                self.requeue_htlcs(id, stream, &htlcs, maybe, retry_at)
             }
             PendingProposal::Finals { htlcs, .. } => self.finals.lost(&htlcs, retry_at),
         }

@@ -252,7 +252,7 @@ impl Supervisor {
             // The proxy repeats a report that finds the queue full.
             let report = |htlc| drop(results.try_send(JobResult::SettledOnChain(htlc)));
             tokio::join!(
-                watch::watch(&dialer, &config.timing, (&config.network, clock), updates_to),
+                watch::watch(&dialer, &config.timing, &config.network, clock, updates_to),
                 decisions.keep_handed_over(&dialer, &report)
             );
         }));
@@ -426,7 +426,8 @@ impl Supervisor {
         tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
         self.compared = self.parts.connection.connected(
             client.clone(),
-            (&self.parts.front, Arc::clone(&self.parts.dialer)),
+            &self.parts.front,
+            Arc::clone(&self.parts.dialer),
             Arc::clone(&self.parts.config),
             self.jobs.decisions.receipts.clone(),
         );

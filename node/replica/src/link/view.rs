@@ -158,7 +158,8 @@ impl CurrentConnection {
     pub(super) fn connected(
         &self,
         client: LndClient,
-        (front, dialer): (&FrontNodeConfig, Arc<Dialer>),
+        front: &FrontNodeConfig,
+        dialer: Arc<Dialer>,
         config: Arc<LinksConfig>,
         mut receipts: ReceiptSource,
     ) -> watch::Receiver<Option<Comparison>> {
@@ -184,7 +185,7 @@ impl CurrentConnection {
                 follow_fence(&receipts, &lnd, &alias, &verdict),
                 Comparer { source: &receipts, dialer: &dialer, client: &lnd, alias: &alias }
                     .keep_compared(&verdict, &show),
-                keep_journal(&receipts, &lnd, (&alias, &verdict), &show),
+                keep_journal(&receipts, &lnd, &alias, &verdict, &show),
                 copy_log(&receipts, &lnd, &verdict),
                 keep_base(&receipts, &lnd, &verdict, &config),
                 graph::follow_reach(&lnd, node, listed, |reach| *published.write() = Some(reach))

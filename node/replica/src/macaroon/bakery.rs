@@ -138,7 +138,7 @@ impl Bakery {
     /// Bakes a macaroon that grants budgets, resolves outgoing payments and revokes root keys. It cannot pay.
     #[must_use]
     pub fn bake_budget_admin(&self, root_key_id: u64, nonce: &Nonce) -> Macaroon {
-        let writes = ["budget", "macaroon"].map(|entity| Permission::of((entity, "write")));
+        let writes = ["budget", "macaroon"].map(|entity| Permission::of(entity, "write"));
         let permissions = [Standard::ReadOnly.permissions(), writes.into()].concat();
         self.bake_for(KeyPurpose::BudgetAdmin, root_key_id, &permissions, nonce)
     }

@@ -19,7 +19,7 @@ impl Permission {
     /// Returns the permissions of a budget's spending macaroon.
     #[must_use]
     pub fn of_spending() -> Vec<Self> {
-        let writes = ["offchain", "invoices", "message"].map(|entity| Self::of((entity, "write")));
+        let writes = ["offchain", "invoices", "message"].map(|entity| Self::of(entity, "write"));
         [Standard::ReadOnly.permissions(), writes.into()].concat()
     }
 
@@ -30,7 +30,7 @@ impl Permission {
         Standard::Admin.permissions()
     }
 
-    pub(crate) fn of((entity, action): (&str, &str)) -> Self {
+    pub(crate) fn of(entity: &str, action: &str) -> Self {
         Self { entity: entity.to_owned(), action: action.to_owned() }
     }
 
@@ -51,7 +51,7 @@ impl FromStr for Permission {
     /// Parses the syntax of `lncli bakemacaroon`. The cluster checks later whether the permission exists.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split(':').collect::<Vec<_>>().as_slice() {
-            [entity, action] if !entity.is_empty() && !action.is_empty() => Ok(Self::of((entity, action))),
+            [entity, action] if !entity.is_empty() && !action.is_empty() => Ok(Self::of(entity, action)),
             _ => {
                 Err("expected entity:action, such as invoices:read, or uri:/lnrpc.Lightning/AddInvoice"
                     .into())
@@ -101,7 +101,7 @@ impl Standard {
     #[must_use]
     pub fn permissions(self) -> Vec<Permission> {
         let on = |entities: &[&str], action: &str| -> Vec<Permission> {
-            entities.iter().map(|entity| Permission::of((*entity, action))).collect()
+            entities.iter().map(|entity| Permission::of(entity, action)).collect()
         };
         let common = ["onchain", "offchain", "address", "message", "peers", "info", "invoices"];
         let read = [on(&common, "read"), on(&["signer", "macaroon"], "read")].concat();

@@ -206,7 +206,7 @@ proptest! {
     #[test]
     fn an_identifier_round_trips_its_root_key_id_and_permissions(words in words(), id: u64) {
         let asked: Vec<_> =
-            words.iter().map(|(entity, action)| Permission::of((entity, action))).collect();
+            words.iter().map(|(entity, action)| Permission::of(entity, action)).collect();
         let identifier = identifier::decode(&identifier::encode(id, None, &[0; 16], &asked)).unwrap();
         prop_assert_eq!(identifier.root_key, identifier::RootKeyId::Number(id));
         let (asked, baked): (BTreeSet<_>, BTreeSet<_>) =

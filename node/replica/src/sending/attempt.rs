@@ -98,8 +98,8 @@ impl Sender {
             if permit.is_none() && matches!(outcome, Outcome::Failed(_)) {
                 return;
             }
-            let ended = (outcome, sent_msat.get().copied());
-            let Some(next) = self.advance(&hash, request.tag, ended).await else { return };
+            let sent_msat = sent_msat.get().copied();
+            let Some(next) = self.advance(&hash, request.tag, outcome, sent_msat).await else { return };
             request = next;
         }
     }
@@ -109,11 +109,12 @@ impl Sender {
         &self,
         hash: &PaymentHash,
         tag: AttemptTag,
-        (outcome, sent_msat): (Outcome, Option<Msat>),
+        outcome: Outcome,
+        sent_msat: Option<Msat>,
     ) -> Option<AttemptRequest> {
         let closed = self.watches.lock().track(*hash, tag);
         let next = closed.run_until_cancelled(Box::pin(self.plan_next(hash, tag, &outcome))).await?;
-        self.end_attempt(hash, tag, (outcome, sent_msat), next).await;
+        self.end_attempt(hash, tag, outcome, sent_msat, next).await;
         next.filter(|next| self.open_payment(hash, next.tag).is_some())
     }
 
@@ -162,7 +163,8 @@ impl Sender {
         &self,
         hash: &PaymentHash,
         tag: AttemptTag,
-        (outcome, sent_msat): (Outcome, Option<Msat>),
+        outcome: Outcome,
+        sent_msat: Option<Msat>,
         next: Option<AttemptRequest>,
     ) {
         let failure = match &outcome {
@@ -294,7 +296,7 @@ impl AttemptTracker<'_> {
             Ok(false) => return self.end_refused(refused(blinded_hops::UNSAFE)).await,
             Err(cause) => return Some(Outcome::Failed(cause.failure())),
         }
-        let turn = self.sender.wait_for_slots((&payment, &self.request), &mut message, self.tried);
+        let turn = self.sender.wait_for_slots(&payment, &self.request, &mut message, self.tried);
         let turn = self.canceled.run_until_cancelled(Box::pin(turn)).await;
         match turn.unwrap_or_else(|| Err(refused("the payment was canceled before its request was sent"))) {
             Ok(restriction) => self.restriction = restriction,
@@ -417,12 +419,8 @@ impl AttemptTracker<'_> {
         }
         let mut watches = self.sender.watches.lock();
         let is_seen = watches.note_record(tag, found == Some(tag));
-        let verdict = core::judge(
-            (&self.hash, tag),
-            (is_seen || is_logged, is_of_payment || is_later),
-            &self.fate,
-            record,
-        );
+        let verdict =
+            core::judge(&self.hash, tag, is_seen || is_logged, is_of_payment || is_later, &self.fate, record);
         match &verdict {
             Verdict::Confirmed => watches.confirm(tag),
             Verdict::Unclear(why) => watches.doubt(tag, why),

@@ -84,8 +84,10 @@ pub(super) enum Verdict {
 /// Decides what LND's record, or its absence, proves. `is_seen` says that LND once had a record with the tag, and
 /// `is_of_payment` that the record is of any attempt of this payment.
 pub(super) fn judge(
-    (hash, tag): (&PaymentHash, AttemptTag),
-    (is_seen, is_of_payment): (bool, bool),
+    hash: &PaymentHash,
+    tag: AttemptTag,
+    is_seen: bool,
+    is_of_payment: bool,
     fate: &RequestDelivery,
     record: Option<PaymentRecord>,
 ) -> Verdict {

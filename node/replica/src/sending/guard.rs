@@ -131,10 +131,10 @@ fn exceeds_link(macaroon: &[u8]) -> bool {
 fn is_only_for_payments(macaroon: &[u8]) -> bool {
     let permissions = permissions_of(macaroon);
     let permits =
-        |method| permissions.contains(&Permission::of(("uri", &format!("/routerrpc.Router/{method}"))));
+        |method| permissions.contains(&Permission::of("uri", &format!("/routerrpc.Router/{method}")));
     (permits("SendPaymentV2") || permits("TrackPaymentV2"))
         && !permits("HtlcInterceptor")
-        && !permissions.contains(&Permission::of(("offchain", "write")))
+        && !permissions.contains(&Permission::of("offchain", "write"))
 }
 
 #[cfg(test)]

@@ -80,8 +80,10 @@ impl Sender {
     /// Commits an internal payment by the deadline, and reserves its invoice.
     pub(super) async fn start_internal(
         self: &Arc<Self>,
-        (order, claim): (Order, InvoiceClaim),
-        (scope, deadline): (Scope, Instant),
+        order: Order,
+        claim: InvoiceClaim,
+        scope: Scope,
+        deadline: Instant,
         permit: SendPermit,
     ) -> Result<Started, SendError> {
         let (hash, quota) = (order.hash, self.quota(scope, Some(order.root_key)));

@@ -102,8 +102,8 @@ impl ProbeResult {
 /// A macaroon whose permissions cannot be read counts as permitting everything.
 fn permits(permissions: &[Permission], method: &str, action: &str) -> bool {
     permissions.is_empty()
-        || permissions.contains(&Permission::of(("offchain", action)))
-        || permissions.contains(&Permission::of(("uri", &format!("/routerrpc.Router/{method}"))))
+        || permissions.contains(&Permission::of("offchain", action))
+        || permissions.contains(&Permission::of("uri", &format!("/routerrpc.Router/{method}")))
 }
 
 /// Returns `None` if the error of a probe does not show that a payment would fail.
@@ -253,8 +253,8 @@ mod tests {
 
     /// Returns the obstacle, and whether there is an error text.
     fn judge(response: Result<Option<CapReport>, Status>, can_send: bool) -> (Option<Obstacle>, bool) {
-        let mut permissions = vec![Permission::of(("offchain", "read"))];
-        permissions.extend(can_send.then(|| Permission::of(("uri", "/routerrpc.Router/SendPaymentV2"))));
+        let mut permissions = vec![Permission::of("offchain", "read")];
+        permissions.extend(can_send.then(|| Permission::of("uri", "/routerrpc.Router/SendPaymentV2")));
         let result = ProbeResult::of(response, &permissions, CAVEAT);
         (result.obstacle, !result.error.is_empty())
     }
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn a_macaroon_that_can_list_and_send_but_not_track_cannot_pay() {
         let permissions = ["/lnrpc.Lightning/ListPayments", "/routerrpc.Router/SendPaymentV2"]
-            .map(|method| Permission::of(("uri", method)));
+            .map(|method| Permission::of("uri", method));
         let result = ProbeResult::of(Ok(None), &permissions, CAVEAT);
         assert!(result.obstacle == Some(MacaroonRefused) && result.error.contains("TrackPaymentV2"));
     }

@@ -38,7 +38,8 @@ impl Sender {
     /// must end without a request.
     pub(super) async fn wait_for_slots(
         &self,
-        (payment, request): (&OutgoingPayment, &AttemptRequest),
+        payment: &OutgoingPayment,
+        request: &AttemptRequest,
         message: &mut SendPaymentRequest,
         tried: &[Grant],
     ) -> Result<Option<Grant>, Failure> {

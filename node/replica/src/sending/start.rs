@@ -118,15 +118,17 @@ impl Sender {
             return Ok(Started::Declined(why));
         }
         match claim {
-            Some(claim) => Box::pin(self.start_internal((order, claim), (scope, deadline), permit)).await,
-            None => self.start_routed((order, is_own), (scope, deadline), permit).await,
+            Some(claim) => Box::pin(self.start_internal(order, claim, scope, deadline, permit)).await,
+            None => self.start_routed(order, is_own, scope, deadline, permit).await,
         }
     }
 
     async fn start_routed(
         self: &Arc<Self>,
-        (order, is_own): (Order, bool),
-        (scope, deadline): (Scope, Instant),
+        order: Order,
+        is_own: bool,
+        scope: Scope,
+        deadline: Instant,
         permit: SendPermit,
     ) -> Result<Started, SendError> {
         let hash = order.hash;
@@ -266,7 +268,7 @@ impl Sender {
         }
         let failure =
             failure(FailureReason::Canceled, "the call ended or timed out before the payment was sent");
-        self.end_attempt(&hash, id, (Outcome::Failed(failure), None), None).await;
+        self.end_attempt(&hash, id, Outcome::Failed(failure), None, None).await;
     }
 
     /// Returns the call's payment after it has ended, or else the payment that a concurrent call started.

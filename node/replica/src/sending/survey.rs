@@ -60,7 +60,7 @@ impl Sender {
             if let Some(confirmed) = confirmed.as_deref().filter(|_| lookups.is_empty()) {
                 // The balances are read last, because concurrent payments may have started meanwhile.
                 let now = nodes.states(self.consensus.state());
-                let describe = |answer| candidate(nodes, answer, (&before, &now), confirmed, to);
+                let describe = |answer| candidate(nodes, answer, &before, &now, confirmed, to);
                 let candidates: Vec<_> = records.iter().map(describe).collect();
                 let may_improve = retry_at < end && records.iter().any(|(_, record)| record.is_err());
                 if !may_improve || choose(&candidates, &to.paths, failed).is_some() {
@@ -86,7 +86,8 @@ impl Sender {
 fn candidate(
     nodes: &PayingNodes,
     (node, record): &(NodePubkey, NodeRecord),
-    (before, now): (&[NodeState], &[NodeState]),
+    before: &[NodeState],
+    now: &[NodeState],
     confirmed: &[NodePubkey],
     to: &Destination,
 ) -> Candidate {

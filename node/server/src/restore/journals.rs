@@ -151,7 +151,8 @@ impl JournalSources<'_> {
     /// an endpoint that could not be read.
     pub(super) async fn read(
         &self,
-        (backup, archive): (&State, &dyn Archive),
+        backup: &State,
+        archive: &dyn Archive,
         books: &mut RecoveredBooks,
         fenced: &BTreeSet<Endpoint>,
         now_ms: LogTimeMs,
@@ -239,7 +240,8 @@ impl NodeReader<'_> {
             || (has_copy && front.endpoints.len() > 1);
         let is_proved = !can_bypass && errors.is_empty() && self.is_nothing_missing(&journals).await?;
         for status in &journals {
-            let lacked_ms = lacked_event_ms(self.backup, &status.cursor, self.sources.keys.journal());
+            let lacked_ms =
+                lacked_event_ms(self.backup.0, self.backup.1, &status.cursor, self.sources.keys.journal());
             let lacked_ms = lacked_ms.map_err(|error| RestoreError::Storage(error.to_string()))?;
             lacked_ms.into_iter().for_each(|time_ms| self.books.branches.note_abandoned(time_ms));
             let (generations, is_later) =

@@ -27,7 +27,7 @@ impl JournalSources<'_> {
         replay: &mut LogReplay,
     ) -> Result<BTreeMap<Endpoint, JournalStatus>, RestoreError> {
         let mut add = |(node, _): (&NodePubkey, usize), records: Vec<SealedRecord>| {
-            self.add_chunks((state, node), &records, replay)
+            self.add_chunks(state, node, &records, replay)
         };
         let statuses = self.read_copies(state, state.time_ms(), &mut add).await?;
         replay.apply(state, archive).map(|()| statuses)
@@ -41,7 +41,7 @@ impl JournalSources<'_> {
                 let chunk =
                     self.keys.journal().open_log(node, &sealed).and_then(|bytes| LogChunk::decode(&bytes));
                 let scan = scans.entry((*node, copy)).or_default();
-                chunk.iter().for_each(|chunk| branches.add_chunk(state, scan, (chunk, sealed.time_ms)));
+                chunk.iter().for_each(|chunk| branches.add_chunk(state, scan, chunk, sealed.time_ms));
             }
             Ok(())
         };
@@ -118,7 +118,7 @@ impl JournalSources<'_> {
             }
             for (number, endpoint) in front.endpoints.iter().enumerate() {
                 let mut take = |records| add((&front.node, number), records);
-                let status = Box::pin(self.read_log((&front, endpoint), since_ms, &mut take)).await?;
+                let status = Box::pin(self.read_log(&front, endpoint, since_ms, &mut take)).await?;
                 statuses.extend(status.map(|status| ((front.node, endpoint.address.clone()), status)));
             }
         }
@@ -128,7 +128,8 @@ impl JournalSources<'_> {
     /// Returns `None` if the endpoint has no copy or fails. The receipts show whether that leaves a gap.
     async fn read_log(
         &self,
-        (front, endpoint): (&FrontNodeConfig, &EndpointConfig),
+        front: &FrontNodeConfig,
+        endpoint: &EndpointConfig,
         since_ms: u64,
         add: &mut (dyn FnMut(Vec<SealedRecord>) -> Result<(), RestoreError> + Send),
     ) -> Result<Option<JournalStatus>, RestoreError> {
@@ -149,7 +150,8 @@ impl JournalSources<'_> {
     /// A record that cannot be opened leaves a hole, at which the replay ends.
     fn add_chunks(
         &self,
-        (state, node): (&State, &NodePubkey),
+        state: &State,
+        node: &NodePubkey,
         records: &[SealedRecord],
         replay: &mut LogReplay,
     ) -> Result<(), RestoreError> {

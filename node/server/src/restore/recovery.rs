@@ -120,7 +120,7 @@ impl JournalSources<'_> {
         let payers = replay.payers().clone();
         let mut books = RecoveredBooks::after(replay, state);
         books.branches = branches;
-        let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
+        let unread = self.read(state, archive, &mut books, &fences.fenced, time.now_ms(state)).await?;
         let has_fork = books.branches.has_fork;
         let NodeStandings { unfenced, incomplete, mut complete_payers } =
             self.standings(state, &fences.fenced, &if has_fork { BTreeMap::new() } else { logs });
@@ -142,8 +142,8 @@ impl JournalSources<'_> {
         });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();
         let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
-        let payments = books
-            .apply((state, archive), (now_ms, rng), options.void_open, &mut |one| list(one, &calendar))?;
+        let payments =
+            books.apply(state, archive, (now_ms, rng), options.void_open, &mut |one| list(one, &calendar))?;
         self.adopt_credential_key(state);
         Ok(Recovered {
             payments,

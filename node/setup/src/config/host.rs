@@ -20,7 +20,7 @@ impl Config {
     pub fn marker_usage(&self) -> MarkerUsage {
         let cluster = &self.cluster;
         let marker = (cluster.founding_order.as_deref(), cluster.seed_file.as_path());
-        MarkerUsage::new(marker, (&cluster.name, cluster.replica_id), &self.raft.data_dir, cluster.join)
+        MarkerUsage::new(marker, &cluster.name, cluster.replica_id, &self.raft.data_dir, cluster.join)
     }
 
     /// Returns the errors and warnings for this host. `starting` is true if this process is about to run the replica.

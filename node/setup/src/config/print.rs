@@ -67,16 +67,16 @@ pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources
                 for (at, one) in list.iter().enumerate() {
                     let path = format!("{name}[{at}]");
                     match initial(one) {
-                        None => block(&mut text, (name, &path), one, sources),
+                        None => block(&mut text, name, &path, one, sources),
                         Some(node) if name == "front_nodes" => {
-                            block(&mut text, ("join_files", &path), &join_block(node), sources);
+                            block(&mut text, "join_files", &path, &join_block(node), sources);
                         }
                         // The join file also stands for the node's `[[paying_nodes]]` block.
                         Some(_) => {}
                     }
                 }
             }
-            other => section(&mut text, (name, name), other, sources),
+            other => section(&mut text, name, name, other, sources),
         }
     }
     text
@@ -96,43 +96,43 @@ fn join_block(node: &FrontNode) -> Value {
 
 /// Appends one element of an array of tables. `header` is the TOML header, and `path` is the key as error messages show
 /// it.
-fn block(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &ValueSources<'_>) {
+fn block(text: &mut String, header: &str, path: &str, value: &Value, sources: &ValueSources<'_>) {
     let _ = write!(text, "\n[[{header}]]\n");
     let Some(table) = value.as_table() else { return };
     for (key, value) in table.iter().filter(|(_, value)| !value.is_array()) {
-        line(text, (key, &format!("{path}.{key}")), value, sources);
+        line(text, key, &format!("{path}.{key}"), value, sources);
     }
     for (key, value) in table {
         let list = value.as_array().map(Vec::as_slice).unwrap_or_default();
         for (at, one) in list.iter().enumerate() {
             let path = format!("{path}.{key}[{at}]");
-            block(text, (&format!("{header}.{key}"), &path), one, sources);
+            block(text, &format!("{header}.{key}"), &path, one, sources);
         }
     }
 }
 
 /// Appends a table. `header` is the TOML header, and `path` is the key used to look up the source of each value.
-fn section(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &ValueSources<'_>) {
+fn section(text: &mut String, header: &str, path: &str, value: &Value, sources: &ValueSources<'_>) {
     let Some(table) = value.as_table() else { return };
     let _ = write!(text, "\n[{header}]\n");
     let is_block =
         |value: &Value| value.as_array().and_then(|list| list.first()).is_some_and(Value::is_table);
     for (key, value) in table.iter().filter(|(_, value)| !value.is_table() && !is_block(value)) {
-        line(text, (key, &format!("{path}.{key}")), value, sources);
+        line(text, key, &format!("{path}.{key}"), value, sources);
     }
     for (key, value) in table.iter().filter(|(_, value)| is_block(value)) {
         for (at, one) in value.as_array().into_iter().flatten().enumerate() {
             let path = format!("{path}.{key}");
-            block(text, (&path, &format!("{path}[{at}]")), one, sources);
+            block(text, &path, &format!("{path}[{at}]"), one, sources);
         }
     }
     for (key, value) in table.iter().filter(|(_, value)| value.is_table()) {
         let path = format!("{path}.{key}");
-        section(text, (&path, &path), value, sources);
+        section(text, &path, &path, value, sources);
     }
 }
 
-fn line(text: &mut String, (key, path): (&str, &str), value: &Value, sources: &ValueSources<'_>) {
+fn line(text: &mut String, key: &str, path: &str, value: &Value, sources: &ValueSources<'_>) {
     let path = sources.origins.rename(path);
     if sources.replaced.contains(&path) {
         let _ = writeln!(text, "# {key}: invalid value, see the errors below");

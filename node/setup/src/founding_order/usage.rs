@@ -30,7 +30,8 @@ impl MarkerUsage {
     /// Returns the lines of a cluster's replica. Blocks.
     pub(crate) fn new(
         (configured, seed_file): (Option<&Path>, &Path),
-        (cluster, replica_id): (&str, u64),
+        cluster: &str,
+        replica_id: u64,
         data_dir: &Path,
         joins: bool,
     ) -> Self {

@@ -461,10 +461,12 @@ impl StoreReader {
     /// `passes` rejects.
     pub(super) fn numbered(
         &self,
-        (scope, order): (Scope, InvoiceOrder),
+        scope: Scope,
+        order: InvoiceOrder,
         values: &RangeInclusive<u64>,
         newest_first: bool,
-        (limit, passes): (usize, &dyn Fn(u64) -> bool),
+        limit: usize,
+        passes: &dyn Fn(u64) -> bool,
     ) -> Result<Vec<(u64, u64)>, StoreError> {
         if values.is_empty() {
             return Ok(Vec::new());
@@ -474,12 +476,12 @@ impl StoreReader {
             let table = self.transaction.open_table(NUMBERS)?;
             let range = table.range((order, first)..=(order, last))?;
             let entries = range.map(|entry| entry.map(|(key, number)| (key.value().1, number.value())));
-            return page_of(entries, newest_first, (limit, passes));
+            return page_of(entries, newest_first, limit, passes);
         };
         let Some(table) = owned_table(&self.transaction)? else { return Ok(Vec::new()) };
         let range = table.range((owner.get(), order, first)..=(owner.get(), order, last))?;
         let entries = range.map(|entry| entry.map(|(key, number)| (key.value().2, number.value())));
-        page_of(entries, newest_first, (limit, passes))
+        page_of(entries, newest_first, limit, passes)
     }
 
     /// Calls `more` with each event record, oldest first, until it returns false. The first record is the one that
@@ -539,7 +541,8 @@ fn owned_table(transaction: &ReadTransaction) -> Result<Option<ReadOnlyTable<Own
 fn page_of(
     mut entries: impl DoubleEndedIterator<Item = Result<(u64, u64), redb::StorageError>>,
     newest_first: bool,
-    (limit, passes): (usize, &dyn Fn(u64) -> bool),
+    limit: usize,
+    passes: &dyn Fn(u64) -> bool,
 ) -> Result<Vec<(u64, u64)>, StoreError> {
     let mut found = Vec::new();
     while found.len() < limit {

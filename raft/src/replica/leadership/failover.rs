@@ -111,7 +111,7 @@ impl Failover {
             self.local.with_metrics(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
         let Some(last) = self.follows(leader, term).await else { return };
         let mut witnesses = LeaderLossReports::from([(self.local.id, last)]);
-        self.find_witnesses(&mut witnesses, &membership, (leader, term)).await;
+        self.find_witnesses(&mut witnesses, &membership, leader, term).await;
         if !are_majority(&witnesses, &membership) && !planted(Mutant::ElectsAlone) {
             tracing::debug!(
                 leader,
@@ -137,7 +137,7 @@ impl Failover {
             sleep(TURN.saturating_mul(turn)).await;
         }
         if let Some(last) = self.follows(leader, term).await {
-            self.campaign((leader, term), last).await;
+            self.campaign(leader, term, last).await;
         }
         sleep(ANOTHER).await;
         if self.local.leader().is_none() && self.may_vote() {
@@ -151,7 +151,8 @@ impl Failover {
         &self,
         witnesses: &mut LeaderLossReports,
         membership: &StoredMembership,
-        (leader, term): (ReplicaId, u64),
+        leader: ReplicaId,
+        term: u64,
     ) {
         let others = membership.voter_ids().filter(|id| *id != self.local.id && *id != leader);
         let mut answers: FuturesUnordered<_> =
@@ -177,7 +178,7 @@ impl Failover {
     }
 
     /// Ends the dead leader's lease on this replica, and starts an election that ignores the lease on the others.
-    async fn campaign(&self, (leader, term): (ReplicaId, u64), last: Option<LogId>) {
+    async fn campaign(&self, leader: ReplicaId, term: u64, last: Option<LogId>) {
         let next = self.local.id;
         let request = TransferLeaderRequest::<TypeConfig>::new(vote(term, leader, true), next, last);
         let taken = self.local.raft.handle_transfer_leader(request).await;

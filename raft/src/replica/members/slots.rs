@@ -115,7 +115,7 @@ impl Membership {
         if gone.is_none() && !successors.contains_key(&holder) {
             if self.local.cell.read(|state| state.cluster.members.wanted().contains_key(&seat)) {
                 // The slot is for a desired member and has no current member, so it can be assigned immediately.
-                return self.give_seat((seat, former), store).await;
+                return self.give_seat(seat, former, store).await;
             }
             bail!(
                 "replica {holder} was removed together with its member slot: make its name a desired member again (muxcli member want), or add \
@@ -151,7 +151,7 @@ impl Membership {
                 "a majority of the voters must be reachable without this replica: start the other replicas, or restore a backup"
             );
         }
-        self.give_seat((seat, former), store).await
+        self.give_seat(seat, former, store).await
     }
 
     /// Returns whether replica `id` holds or has held this member slot.
@@ -161,7 +161,8 @@ impl Membership {
 
     async fn give_seat(
         &self,
-        (seat, former): (ReplicaId, Option<StoreId>),
+        seat: ReplicaId,
+        former: Option<StoreId>,
         store: StoreId,
     ) -> anyhow::Result<ReplicaId> {
         let (holder, replica) = self

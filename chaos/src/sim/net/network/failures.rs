@@ -77,7 +77,8 @@ impl NetworkState {
         between: (HostId, HostId),
         packet: Packet,
         at: SimTime,
-        (arrives, longer): (SimTime, Duration),
+        arrives: SimTime,
+        longer: Duration,
     ) {
         let (from, to) = between;
         let (connection, late) = (packet.connection, arrives + longer);

@@ -206,7 +206,7 @@ impl Disaster {
         let (engine, archive, mut found) = (host.disk().engine(), host.disk().archive(), None);
         let (backup, key) = (backup.to_owned(), self.backup_key());
         let verified = VerifiedBackup::new(&backup, Some(&key))?;
-        restore_members((&plan, &[]), &verified, (&*engine, &*archive), &mut |state, archive, _| {
+        restore_members(&plan, &[], &verified, (&*engine, &*archive), &mut |state, archive, _| {
             let recovered = self.recover_state(state, Arc::clone(archive), options)?;
             let report = &recovered.payments;
             self.log(format_args!("{options:?}, {recovered:?}"));

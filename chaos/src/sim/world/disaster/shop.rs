@@ -82,7 +82,8 @@ impl MerchantWorkload {
         replicas: Arc<[ReplicaClient]>,
         lnds: &[LndHost],
         blinded: BlindedIssuer,
-        (trace, coverage): (Trace, Coverage),
+        trace: Trace,
+        coverage: Coverage,
         seed: u64,
     ) -> Self {
         let clock = host.clock().expect("the host should be running").clone();

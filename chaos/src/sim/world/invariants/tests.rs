@@ -22,7 +22,7 @@ fn watch() -> InvariantChecker {
 fn reported(statuses: &[RaftStatus]) -> Vec<String> {
     let (mut watch, mut known) = (watch(), ObservedStatus::default());
     for status in statuses {
-        watch.check_status(SimTime::ZERO, (0, 1), status, &mut known);
+        watch.check_status(SimTime::ZERO, 0, 1, status, &mut known);
     }
     watch.violations.to_vec()
 }
@@ -54,25 +54,25 @@ fn a_term_has_one_leader() {
     let leads = |term| RaftStatus { term, leads: true, ..status() };
     let mut watch = watch();
     // These leaders have no durable votes, which is reported as a separate violation.
-    watch.check_status(SimTime::ZERO, (0, 1), &leads(4), &mut ObservedStatus::default());
-    watch.check_status(SimTime::ZERO, (1, 2), &leads(5), &mut ObservedStatus::default());
+    watch.check_status(SimTime::ZERO, 0, 1, &leads(4), &mut ObservedStatus::default());
+    watch.check_status(SimTime::ZERO, 1, 2, &leads(5), &mut ObservedStatus::default());
     let both = |watch: &InvariantChecker| {
         watch.violations.to_vec().iter().filter(|text| text.contains("both leader in term 4")).count()
     };
     assert_eq!(both(&watch), 0);
-    watch.check_status(SimTime::ZERO, (2, 3), &leads(4), &mut ObservedStatus::default());
+    watch.check_status(SimTime::ZERO, 2, 3, &leads(4), &mut ObservedStatus::default());
     assert_eq!(both(&watch), 1, "{:?}", watch.violations);
 }
 
 #[test]
 fn state_divergence_and_applied_index_regression_are_reported() {
     let (mut watch, mut first, mut second) = (watch(), ObservedStatus::default(), ObservedStatus::default());
-    watch.check_applied(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
-    watch.check_applied(SimTime::ZERO, 2, (7, [7; 32]), &mut second);
-    watch.check_applied(SimTime::ZERO, 1, (8, [8; 32]), &mut first);
+    watch.check_applied(SimTime::ZERO, 1, 7, [7; 32], &mut first);
+    watch.check_applied(SimTime::ZERO, 2, 7, [7; 32], &mut second);
+    watch.check_applied(SimTime::ZERO, 1, 8, [8; 32], &mut first);
     assert!(watch.violations.is_empty());
-    watch.check_applied(SimTime::ZERO, 2, (8, [9; 32]), &mut second);
-    watch.check_applied(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
+    watch.check_applied(SimTime::ZERO, 2, 8, [9; 32], &mut second);
+    watch.check_applied(SimTime::ZERO, 1, 7, [7; 32], &mut first);
     assert_eq!(
         watch.violations.to_vec(),
         [

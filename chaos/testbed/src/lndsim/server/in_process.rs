@@ -46,7 +46,7 @@ impl InProcessNode {
         let pubkey = identity::new_pubkey(&config.alias, config.seed)?;
         let place = JournalLocation::Memory(journal.clone());
         let started = (Instant::now(), unix_ms.saturating_mul(1_000));
-        let hosted = Self::open(config, pubkey, (macaroons, None), place, started)?;
+        let hosted = Self::open(config, pubkey, macaroons, None, place, started)?;
         hosted.turn_on(config)?;
         Ok(hosted)
     }
@@ -60,14 +60,15 @@ impl InProcessNode {
     ) -> Result<Self, StartError> {
         let pubkey = identity::load_or_create(dir, &config.alias, config.seed)?;
         let macaroons = Macaroons::load_or_create(dir)?;
-        Self::open(config, pubkey, (macaroons, Some(tls)), JournalLocation::Dir(dir.to_owned()), started)
+        Self::open(config, pubkey, macaroons, Some(tls), JournalLocation::Dir(dir.to_owned()), started)
     }
 
     /// Restores the node from its journal. A new node gets its initial channels.
     fn open(
         config: &Config,
         identity_pubkey: String,
-        (mut macaroons, tls): (Macaroons, Option<Arc<TlsIdentity>>),
+        mut macaroons: Macaroons,
+        tls: Option<Arc<TlsIdentity>>,
         place: JournalLocation,
         started: (Instant, u64),
     ) -> Result<Self, StartError> {

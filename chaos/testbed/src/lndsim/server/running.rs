@@ -127,7 +127,7 @@ impl Server {
             paying_macaroon: dir.join(macaroon::PAYING_FILE),
             pid: std::process::id(),
         };
-        let mut tasks = spawn(&node, &config, (listener, &tls), control);
+        let mut tasks = spawn(&node, &config, listener, &tls, control);
         if config.is_cln {
             let path = dir.join(&config.plugin_socket);
             drop(std::fs::remove_file(&path));
@@ -162,7 +162,8 @@ async fn bind(wanted: SocketAddr, before: Option<SocketAddr>) -> Result<TcpListe
 fn spawn(
     hosted: &InProcessNode,
     config: &Config,
-    (listener, tls): (TcpListener, &Arc<TlsIdentity>),
+    listener: TcpListener,
+    tls: &Arc<TlsIdentity>,
     control: TcpListener,
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();

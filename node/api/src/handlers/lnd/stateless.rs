@@ -32,6 +32,6 @@ pub(super) fn payment_request(context: &Context, invoice: &Invoice, address: &st
         fallback: None,
         hints,
     };
-    recreate(&context.keys, context.config.network, &spec, created_s, (&invoice.hash, &invoice.secret))
+    recreate(&context.keys, context.config.network, &spec, created_s, &invoice.hash, &invoice.secret)
         .unwrap_or_default()
 }

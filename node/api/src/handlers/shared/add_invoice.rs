@@ -206,7 +206,8 @@ impl Context {
         let issued = invoice::create_with_entry_hops(
             &self.keys,
             self.config.network,
-            (&spec, &entry_hops),
+            &spec,
+            &entry_hops,
             invoice::Issuer {
                 mark: self.read_cluster(|state| state.restore.restore_mark()),
                 owner: self.scope().application(),

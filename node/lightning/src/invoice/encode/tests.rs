@@ -151,7 +151,7 @@ proptest! {
         let (amount_msat, rng) = (digits * 10_u64.pow(zeros), &mut StdRng::seed_from_u64(seed));
         let spec = spec(amount_msat, InvoiceDescription::Plain(memo.clone()));
         let issued = create(&keys(), Network::Mainnet, &spec, now_s, rng).unwrap();
-        let again = recreate(&keys(), Network::Regtest, &spec, now_s, (&issued.hash, &issued.secret)).unwrap();
+        let again = recreate(&keys(), Network::Regtest, &spec, now_s, &issued.hash, &issued.secret).unwrap();
         let wrapper = wrap(&blinded(issued.hash, amount_msat, now_s), Network::Mainnet, &memo, rng).unwrap();
         let narrowed = with_paths(&wrapper.parse().unwrap(), &[1], rng);
         prop_assert_ne!(&narrowed, &wrapper);

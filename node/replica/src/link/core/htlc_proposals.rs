@@ -74,7 +74,7 @@ impl LinkCore {
             let (htlcs, proposals) = batch.into_iter().unzip();
             let pending = PendingProposal::Htlcs { stream: number, htlcs };
             let command = Command::for_htlcs(node, up.session, proposals, records);
-            self.propose_as((id, spans), pending, command);
+            self.propose_as(id, spans, pending, command);
         }
     }
 
@@ -85,7 +85,8 @@ impl LinkCore {
     /// Handles the state machine's reply to the `OfferHtlcs` proposal `id`, which was made from stream `number`.
     pub(super) fn htlcs_committed(
         &mut self,
-        (id, number): (u64, u64),
+        id: u64,
+        number: u64,
         htlcs: &[HtlcId],
         reply: &Reply,
         state: &State,
@@ -96,7 +97,7 @@ impl LinkCore {
             let reply =
                 if let Reply::Rejected(why) = reply { why.to_string() } else { "unexpected".to_owned() };
             tracing::warn!(front_node = %self.config.node.short(), reply, "the state machine rejected a batch of intercepted HTLCs");
-            self.requeue_htlcs((id, number), htlcs, false, now.saturating_add(REJECTED_RETRY_MS));
+            self.requeue_htlcs(id, number, htlcs, false, now.saturating_add(REJECTED_RETRY_MS));
             return;
         };
         for (htlc, reply) in htlcs.iter().zip(replies) {
@@ -123,7 +124,8 @@ impl LinkCore {
     /// Requeues the HTLCs of a failed proposal. They are retried until they are decided or the stream ends.
     pub(super) fn requeue_htlcs(
         &mut self,
-        (id, number): (u64, u64),
+        id: u64,
+        number: u64,
         htlcs: &[HtlcId],
         maybe: bool,
         retry_at: MonotonicMs,

@@ -59,7 +59,8 @@ impl LinkCore {
             } else {
                 self.mark_unverified(
                     htlc,
-                    (hash.unwrap_or(PaymentHash([0; 32])), is_first),
+                    hash.unwrap_or(PaymentHash([0; 32])),
+                    is_first,
                     Some(request),
                     now,
                 );
@@ -88,7 +89,7 @@ impl LinkCore {
         };
         stream.outstanding.insert(htlc, entry);
         if !is_new && !on_chain {
-            self.mark_unverified(htlc, (hash, is_first), None, now);
+            self.mark_unverified(htlc, hash, is_first, None, now);
         }
         self.advance(htlc, state, now);
         self.pump(state, now);

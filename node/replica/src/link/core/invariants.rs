@@ -34,7 +34,7 @@ impl LinkCore {
         }
         let queue: BTreeSet<_> = stream.queue.iter().collect();
         for (htlc, entry) in &stream.outstanding {
-            assert!(self.fits_stage(stream, (htlc, entry), &queue), "{htlc:?} cannot be {:?}", entry.stage);
+            assert!(self.fits_stage(stream, htlc, entry, &queue), "{htlc:?} cannot be {:?}", entry.stage);
         }
     }
 
@@ -42,7 +42,8 @@ impl LinkCore {
     fn fits_stage(
         &self,
         stream: &StreamState,
-        (htlc, entry): (&HtlcId, &OutstandingHtlc),
+        htlc: &HtlcId,
+        entry: &OutstandingHtlc,
         queue: &BTreeSet<&HtlcId>,
     ) -> bool {
         let is_proposable = entry.proposal.is_some() && !entry.is_gone;

@@ -118,7 +118,8 @@ impl LinkCore {
     pub(super) fn mark_unverified(
         &mut self,
         htlc: HtlcId,
-        (hash, is_first): (PaymentHash, bool),
+        hash: PaymentHash,
+        is_first: bool,
         forward: Option<Arc<HtlcRequest>>,
         now: MonotonicMs,
     ) {

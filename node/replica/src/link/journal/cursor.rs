@@ -70,7 +70,8 @@ impl Cursor {
 /// Returns the log time of a receipt journal's cursor, if it is older than the state, and the state lacks its event. Version 0.9.0
 /// refused such a node after a rollback, and left no other trace there. Blocks.
 pub fn lacked_event_ms(
-    (state, archive): (&State, &dyn Archive),
+    state: &State,
+    archive: &dyn Archive,
     cursor: &[u8],
     key: &JournalKey,
 ) -> Result<Option<LogTimeMs>, ArchiveUnreadable> {

@@ -49,7 +49,8 @@ impl DecisionSource {
         &self,
         state: &State,
         HtlcId { chan_id, htlc_id }: HtlcId,
-        (expiry, amount): (BlockHeight, Msat),
+        expiry: BlockHeight,
+        amount: Msat,
         preimage: &Preimage,
     ) -> Decision {
         let may_close = self.rescue.force_close && amount >= DUST_LIMIT;
@@ -88,8 +89,8 @@ impl DecisionSource {
                 let receipt = state.receipt(&htlc.hash)?;
                 let (secret, stored) = (&receipt.invoice.secret, receipt.invoice.preimage.as_ref());
                 let preimage = preimage(&htlc.hash, secret, stored, &*self.screener).ok()?;
-                let terms = (htlc.incoming_expiry, htlc.incoming_amount_msat);
-                Some((self.decision(state, htlc.key.into(), terms, &preimage), receipt))
+                let (expiry, amount) = (htlc.incoming_expiry, htlc.incoming_amount_msat);
+                Some((self.decision(state, htlc.key.into(), expiry, amount, &preimage), receipt))
             };
             self.decided(state).filter(|htlc| is_wanted(htlc)).map(with_receipt).collect()
         });

@@ -41,7 +41,8 @@ const BATCH: usize = 1_024;
 pub(in crate::link) async fn keep_journal(
     source: &ReceiptSource,
     client: &LndClient,
-    (alias, fence): (&str, &RwLock<FenceView>),
+    alias: &str,
+    fence: &RwLock<FenceView>,
     publish: &(dyn Fn(JournalView) + Sync),
 ) {
     let (mut logged_errors, mut due) = (LoggedErrors::default(), Instant::now());

@@ -95,7 +95,8 @@ pub(crate) struct InboundLiquidity {
 pub(crate) async fn watch(
     dialer: &Dialer,
     timing: &LinkTiming,
-    (network, clock): (&str, Arc<dyn Clock>),
+    network: &str,
+    clock: Arc<dyn Clock>,
     updates: mpsc::Sender<FrontNodeUpdate>,
 ) {
     let mut backoff = reconnect_backoff(timing);
@@ -111,7 +112,7 @@ pub(crate) async fn watch(
         let error = match Box::pin(attach).await {
             Ok(attached) => {
                 backoff.reset();
-                Box::pin(watch_connection(attached, (dialer, &chain), timing, &updates)).await
+                Box::pin(watch_connection(attached, dialer, &chain, timing, &updates)).await
             }
             Err(error) => error,
         };
@@ -138,7 +139,8 @@ struct ChainState {
 
 async fn watch_connection(
     EndpointConnection { client, is_checked }: EndpointConnection,
-    (dialer, chain): (&Dialer, &ChainState),
+    dialer: &Dialer,
+    chain: &ChainState,
     timing: &LinkTiming,
     updates: &mpsc::Sender<FrontNodeUpdate>,
 ) -> LndError {
@@ -147,7 +149,7 @@ async fn watch_connection(
     let block = Notify::new();
     tokio::select! {
         error = probe(&client, timing) => error,
-        refusal = examine(&client, (dialer, chain), &block, updates) => refusal,
+        refusal = examine(&client, dialer, chain, &block, updates) => refusal,
         () = follow_blocks(&client, chain, &block, updates) => unreachable_watch(&client),
         () = follow_channels(&client, updates) => unreachable_watch(&client),
         () = dialer.proxy_returns(&client) => LndError::Unreachable {
@@ -192,7 +194,8 @@ async fn probe(client: &LndClient, timing: &LinkTiming) -> LndError {
 /// connection, because a reconnect would drop the interceptor stream.
 async fn examine(
     client: &LndClient,
-    (dialer, chain): (&Dialer, &ChainState),
+    dialer: &Dialer,
+    chain: &ChainState,
     block: &Notify,
     updates: &mpsc::Sender<FrontNodeUpdate>,
 ) -> LndError {

@@ -142,16 +142,18 @@ impl JobSpawner {
     /// Sends a SETTLE response with the invoice's receipt and its decision. Only the replay of a finished payment needs the archive.
     pub(super) fn settle(
         &self,
-        (hash, request): (PaymentHash, &HtlcRequest),
+        hash: PaymentHash,
+        request: &HtlcRequest,
         response: Resolution,
         answers: AnswerSender,
     ) {
-        let terms = (request.incoming_expiry, Msat(request.incoming_amount_msat));
+        let (expiry, amount) = (request.incoming_expiry, Msat(request.incoming_amount_msat));
         let records = self.consensus.state().read(|state| match &response.action {
             // LND can report an on-chain HTLC without its channel.
-            HtlcAction::Settle(preimage) if response.id.chan_id != 0 => {
-                Some((state.receipt(&hash)?, self.decisions.decision(state, response.id, terms, preimage)))
-            }
+            HtlcAction::Settle(preimage) if response.id.chan_id != 0 => Some((
+                state.receipt(&hash)?,
+                self.decisions.decision(state, response.id, expiry, amount, preimage),
+            )),
             _ => None,
         });
         if let Some((receipt, decision)) = records {
@@ -227,7 +229,8 @@ impl JobSpawner {
     pub(super) fn look_up(
         &mut self,
         client: LndClient,
-        (number, with_list): (u64, bool),
+        number: u64,
+        with_list: bool,
         htlcs: Vec<(HtlcId, PaymentHash)>,
     ) {
         let events = self.events.clone();

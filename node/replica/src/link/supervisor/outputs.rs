@@ -31,7 +31,7 @@ impl Supervisor {
                 LinkOutput::LookUp { number, with_list, htlcs } => {
                     // Without a connection, the stream is about to end and the lookup is not needed.
                     if let Some(client) = self.client.clone() {
-                        self.jobs.look_up(client, (number, with_list), htlcs);
+                        self.jobs.look_up(client, number, with_list, htlcs);
                     }
                 }
                 LinkOutput::NotDelivered { key, hash, incoming_expiry, is_decided } => {
@@ -89,7 +89,7 @@ impl Supervisor {
         match answers::response(&answer, &*self.parts.screener) {
             Ok(response) => match answer.action {
                 ResponseAction::Settle { hash, .. } if self.parts.connection.takes_receipts() => {
-                    self.jobs.settle((hash, &answer.request), response, answers);
+                    self.jobs.settle(hash, &answer.request, response, answers);
                 }
                 _ => answers.send(response),
             },

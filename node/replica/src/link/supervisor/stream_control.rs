@@ -156,7 +156,7 @@ impl Supervisor {
         }
         let node = self.parts.front.node;
         let place =
-            self.parts.consensus.state().read(|state| place(state, &self.raft, &self.gone, (&node, owner)));
+            self.parts.consensus.state().read(|state| place(state, &self.raft, &self.gone, &node, owner));
         self.take_over = place.map(|place| TakeoverSchedule::new(owner, place, self.started.elapsed()));
         if let Some(take_over) = &self.take_over {
             self.open_at = self.started + take_over.due();

@@ -104,7 +104,8 @@ pub(super) fn place(
     state: &State,
     raft: &RaftStatus,
     gone: &BTreeSet<ReplicaId>,
-    (node, owner): (&NodePubkey, ReplicaId),
+    node: &NodePubkey,
+    owner: ReplicaId,
 ) -> Option<usize> {
     let voters = raft.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id);
     let lives = |id: &ReplicaId| *id != owner && !gone.contains(id) && !raft.leaving.contains(id);
@@ -168,7 +169,7 @@ mod tests {
                 let members = BTreeMap::from([(1, member()), (2, member()), (3, member())]);
                 let raft = RaftStatus { id, members, ..RaftStatus::default() };
                 let gone = gone.iter().copied().collect();
-                log.state().read(|state| place(state, &raft, &gone, (&NodePubkey([number; 33]), 1)))
+                log.state().read(|state| place(state, &raft, &gone, &NodePubkey([number; 33]), 1))
             };
             (1..=3).map(place).collect()
         };

@@ -29,8 +29,10 @@ fn verdict(
     record: Option<(Option<AttemptTag>, RecordStatus)>,
 ) -> Verdict {
     judge(
-        (&PREIMAGE.payment_hash(), OWN),
-        (is_seen, matches!(record, Some((Some(OWN | EARLIER), _)))),
+        &PREIMAGE.payment_hash(),
+        OWN,
+        is_seen,
+        matches!(record, Some((Some(OWN | EARLIER), _))),
         fate,
         record.map(|(tag, status)| PaymentRecord { tag, status }),
     )

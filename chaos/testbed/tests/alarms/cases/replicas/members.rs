@@ -94,7 +94,7 @@ fn restore_with_another_state_on_the_third_replica(world: &TestCluster, backup: 
         let RestoredMember { replica, address, data_dir } = members[0].clone();
         let plan = RestorePlan { data_dir, cluster_id, replica, address };
         let engines = SledEngine::opener();
-        restore_members((&plan, &members[1..]), &verified, (&engines, &DiskArchives), &mut |state, _, _| {
+        restore_members(&plan, &members[1..], &verified, (&engines, &DiskArchives), &mut |state, _, _| {
             (0..calls).for_each(|_| state.begin_anew());
             Ok(0)
         })
