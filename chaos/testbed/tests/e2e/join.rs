@@ -201,7 +201,9 @@ async fn a_join_renews_the_macaroon_of_a_configured_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn correcting_a_front_nodes_public_key_removes_the_node_with_the_wrong_key() {
-    let mut world = start(1).await;
+    // With a proxy, the cluster would wait for it, and register no node meanwhile.
+    let mut world = TestCluster::start(|options| (options.replicas, options.spare_lnds) = (1, 1)).await;
+    world.cluster.wait_newest_level(SOON).await.unwrap();
     let config = fs::read_to_string(world.cluster.replicas[0].dir.join("muxd.toml")).unwrap();
     let [right, wrong] = [ALICE, BOB].map(|lnd| world.cluster.lnds[lnd].node.to_string());
     restart_with(&mut world, &config.replace(&right, &wrong)).await;
