@@ -47,12 +47,29 @@ fn a_flood_displaces_the_oldest_invoices() {
     }
     for number in 1..PROVISIONAL_INVOICES_MAX {
         let mut later = new_invoice(3, InvoiceKind::Stored, 1_000);
+        later.hash.0[..8].copy_from_slice(&number.to_be_bytes());
         later.terms.expires_at_ms += number as u64;
         request(&mut world, later);
     }
     let is_held =
         [1, 2].map(|invoice| world.propose(1, stored(invoice, invoice.into(), 1_000)) == HtlcReply::Held);
     assert_eq!(is_held.iter().filter(|held| **held).count(), 1);
+
+    // Two new invoices fill the list again. The second does not displace itself, although it expires first.
+    (4..=5).for_each(|invoice| request(&mut world, new_invoice(invoice, InvoiceKind::Stored, 1_000)));
+    let mut early = new_invoice(6, InvoiceKind::Stored, 1_000);
+    early.terms.expires_at_ms -= 1;
+    request(&mut world, early.clone());
+    world.hold(1, ProposedHtlc { terms: early.terms, ..stored(6, 6, 1_000) });
+}
+
+#[test]
+fn a_hold_invoice_cannot_take_the_hash() {
+    let mut world = MachineHarness::new(1).at_level(COMMAND_FORMAT);
+    request(&mut world, new_invoice(1, InvoiceKind::Stored, 1_000));
+    let hold = Command::AddInvoice(Box::new(new_invoice(1, InvoiceKind::Hold, 1_000)));
+    assert!(matches!(world.run(hold), Reply::Rejected(Rejection::InvoiceExists(_))));
+    world.hold(1, stored(1, 1, 1_000));
 }
 
 #[test]

@@ -303,7 +303,7 @@ impl ReceivingHandler<'_> {
                 if proposed.outgoing_amount_msat < proposed.total_msat && self.check_owner(&new, 2).is_err() {
                     return Err(JoinRefusal::NoRoom);
                 }
-                self.receiving.provisional.remove(proposed);
+                self.receiving.provisional.remove(&proposed.hash);
                 self.store(new, None);
                 Ok(())
             }

@@ -19,7 +19,7 @@ pub const DELETED_MAX: usize = 100_000;
 impl ReceivingHandler<'_> {
     /// Stores a new invoice. `preimage` is a caller-supplied preimage with which the cluster settles the invoice.
     pub(crate) fn add_invoice(&mut self, new: &NewInvoice, preimage: Option<&Preimage>) -> Reply {
-        if self.known_invoice(&new.hash).is_some() {
+        if self.known_invoice(&new.hash).is_some() || self.receiving.provisional.contains(&new.hash) {
             return Reply::Rejected(Rejection::InvoiceExists(new.hash));
         }
         if new.terms.kind == InvoiceKind::Stateless {
