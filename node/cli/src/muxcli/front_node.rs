@@ -175,7 +175,8 @@ async fn disable_and_wait(client: &mut Client, node: &str, as_json: bool) -> Res
     let payers = sending.map(|status| status.nodes).unwrap_or_default();
     if !payers.is_empty() && payers.iter().all(|payer| payer.disabled) {
         note(
-            "no paying node is enabled: each new outgoing payment waits within its timeout (60 s by default) until you enable one",
+            "no paying node is enabled: each new outgoing payment waits within its timeout (60 s by default) until you enable \
+             one. Below feature level 15, it fails at once",
         );
     }
     let open = wait(client, &pubkey, &alias).await?;

@@ -392,13 +392,8 @@ impl AttemptTracker<'_> {
 
     fn judge(&self, record: Option<Payment>) -> Verdict {
         let tag = self.request.tag;
-        if let Some(record) = record.as_ref().filter(|record| record.status() == PaymentStatus::InFlight) {
-            self.sender.watches.lock().note_htlcs(tag, &record.htlcs);
-        }
         let sent_msat = record.as_ref().and_then(records::sent_msat);
-        let record = record
-            .map(|record| PaymentRecord { tag: self.sender.own_tag(&record), ..records::record(record) });
-        let found = record.as_ref().and_then(|record| record.tag);
+        let found = record.as_ref().and_then(|record| self.sender.own_tag(record));
         let (is_logged, is_of_payment, is_restored, is_owned) = self.sender.read(|state| {
             let payment = state.sending.payment_in_flight(&self.hash);
             let mut attempts = payment.iter().flat_map(|payment| &payment.attempts);
@@ -417,6 +412,13 @@ impl AttemptTracker<'_> {
                 "the original cluster sent this hash again: run `muxcli payment reconcile`",
             );
         }
+        // An application must not see the HTLCs of another client's payment.
+        let is_shown =
+            |record: &&Payment| record.status() == PaymentStatus::InFlight && (is_of_payment || !is_owned);
+        if let Some(record) = record.as_ref().filter(is_shown) {
+            self.sender.watches.lock().note_htlcs(tag, &record.htlcs);
+        }
+        let record = record.map(|record| PaymentRecord { tag: found, ..records::record(record) });
         let mut watches = self.sender.watches.lock();
         let is_seen = watches.note_record(tag, found == Some(tag));
         let verdict =

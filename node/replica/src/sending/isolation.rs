@@ -78,7 +78,7 @@ pub fn payment_for(payment: &OutgoingPayment, scope: Scope) -> Cow<'_, OutgoingP
     if !shows_only_state(payment, scope) {
         return Cow::Borrowed(payment);
     }
-    let mut shown = payment.clone();
+    let mut shown = OutgoingPayment { partial_msat: None, ..payment.clone() };
     if !scope.includes(payment.owner()) {
         shown.order = PaymentOrder { payment_request: String::new(), options: Vec::new() };
         (shown.amount_msat, shown.fee_limit_msat, shown.attempts) = (Msat::ZERO, Msat::ZERO, Vec::new());
@@ -133,8 +133,19 @@ mod tests {
     use super::super::core::{plan, tests::payment};
     use super::*;
     use PaymentStatus::{Failed, InFlight, Succeeded};
-    use mux_raft::machine::sending::{Attempt, AttemptTag};
+    use mux_raft::machine::sending::{Attempt, AttemptTag, Success};
     use muxd_front_node::TAG_RECORD;
+
+    #[test]
+    fn an_application_does_not_learn_the_amount_that_another_client_has_sent() {
+        let caller = ApplicationId::new(1).unwrap();
+        let paid =
+            Success { preimage: Preimage([1; 32]), fee_msat: Msat(1), htlcs: Vec::new(), is_foreign: true };
+        let own = payment(caller.budget_key(), Some(Outcome::Succeeded(paid)));
+        let own = OutgoingPayment { partial_msat: Some(Msat(77)), ..own };
+        assert_eq!(payment_for(&own, Scope::Application(caller)).sent_msat(), own.amount_msat);
+        assert_eq!(payment_for(&own, Scope::Cluster).sent_msat(), Msat(77));
+    }
 
     #[test]
     fn a_live_record_is_hidden_only_if_it_is_an_attempt_of_another_application() {

@@ -2,14 +2,16 @@
 //!
 //! The payment is in the Raft log, so that its caller cannot track it to NOT_FOUND and refund it. Its first attempt sends nothing.
 //! Only the process that started the payment continues it, because no other knows that it was committed while its call was open.
+//! If that process has died, the others fail the payment.
 
 use super::Sender;
 use super::nodes::PayingNodes;
-use super::timers::CHECK_MAX;
+use super::records::failure;
+use super::timers::{CALL_TIMEOUT, CHECK_MAX};
 use mux_raft::machine::model::FrontNodeMode;
-use mux_raft::machine::sending::{AttemptTag, Cause, Outcome};
+use mux_raft::machine::sending::{AttemptTag, Cause, FailureReason, Outcome};
 use mux_raft::types::{NodePubkey, PaymentHash};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 impl Sender {
     /// Returns a disabled paying node, unless an enabled one is connected.
@@ -40,7 +42,7 @@ impl Sender {
         tag: AttemptTag,
         is_starter: bool,
     ) -> Outcome {
-        let outcome = Outcome::Failed(Cause::Disabled.failure());
+        let (outcome, mut usable_since) = (Outcome::Failed(Cause::Disabled.failure()), None);
         while let Some(payment) = self.open_payment(hash, tag) {
             // Only a restore marks such an attempt.
             if payment.open_attempt().is_some_and(|open| open.is_seen) {
@@ -50,8 +52,16 @@ impl Sender {
                 let is_over = self.read(|state| {
                     state.time_ms() >= payment.retry_until_ms || state.sending.is_payment_canceled(&payment)
                 });
-                if is_over || (is_starter && self.may_stop_waiting(hash, tag, &outcome).await) {
+                if is_over || (is_starter && self.permits.is_draining()) {
                     break;
+                }
+                if !self.has_usable_node(hash, tag, &outcome).await {
+                    usable_since = None;
+                } else if is_starter {
+                    break;
+                } else if usable_since.get_or_insert_with(Instant::now).elapsed() > CALL_TIMEOUT {
+                    let why = "the replica at which the payment waited has stopped";
+                    return Outcome::Failed(failure(FailureReason::Fenced, why));
                 }
             }
             sleep(CHECK_MAX).await;
@@ -60,9 +70,8 @@ impl Sender {
     }
 
     /// A node that was just enabled may still be starting.
-    async fn may_stop_waiting(&self, hash: &PaymentHash, tag: AttemptTag, outcome: &Outcome) -> bool {
+    async fn has_usable_node(&self, hash: &PaymentHash, tag: AttemptTag, outcome: &Outcome) -> bool {
         let is_enabled = self.nodes().is_some_and(|nodes| self.has_enabled_node(nodes));
-        self.permits.is_draining()
-            || (is_enabled && Box::pin(self.plan_next(hash, tag, outcome)).await.is_some())
+        is_enabled && Box::pin(self.plan_next(hash, tag, outcome)).await.is_some()
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use mux_proto::lnrpc::PaymentFailureReason;
+use std::time::Duration;
 
 async fn with_disabled_node(replicas: u16) -> SendingCluster {
     let world = SendingCluster::start(|options| (options.lnds, options.replicas) = (1, replicas)).await;
@@ -39,8 +40,10 @@ async fn a_payment_waits_within_its_timeout_for_a_disabled_node() {
 
     world.step("a waiting payment whose replica is killed ends, and sends nothing");
     world.cli(0, &["front-node", "disable", "alice"]).await;
-    let orphan = begin_waiting(&world, 0, 3).await;
+    let orphan = begin_waiting(&world, 0, 86_400).await;
     world.world.cluster.replicas[0].process.kill().await.unwrap();
+    let enable = || async { world.try_cli(1, &["front-node", "enable", "alice"]).await.done().then_some(()) };
+    wait_until("the others have a leader, and enable the node", enable).await;
     assert_eq!(world.wait_final(1, &orphan).await.status(), PaymentStatus::Failed);
     assert_eq!(world.payers_of(&orphan).await.len(), 0);
 }
@@ -94,4 +97,30 @@ async fn restores_take_a_waiting_payment_for_one_that_may_have_been_sent() {
     let shown = world.json(0, &["payment", "show", &invoice.hash().to_string()]).await;
     assert_eq!(shown["attempts"].as_array().unwrap().len(), 2, "the payment has never ended: {shown}");
     assert_eq!(world.payers_of(&invoice).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_does_not_see_the_htlcs_of_a_client_that_pays_while_it_waits() {
+    let world = with_disabled_node(1).await;
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    let mut updates = begin(world.add_paying_app("desk").await, &invoice).await.unwrap();
+    world.hold_htlcs(true).await;
+    let watch = async {
+        let lnd = &world.cluster.lnds[ALICE];
+        let is_sent = || async { (lnd.payouts().await.unwrap().htlcs_in_flight == 1).then_some(()) };
+        wait_until("the other client has sent its HTLC", is_sent).await;
+        world.cli(0, &["front-node", "enable", "alice"]).await;
+        wait_until("the cluster follows the other client's payment", || async {
+            let shown = world.json(0, &["payment", "show", &invoice.hash().to_string()]).await;
+            (shown["attempts"].as_array()?.len() == 2).then_some(())
+        })
+        .await;
+        while let Ok(update) = timeout(Duration::from_secs(1), updates.message()).await {
+            let Ok(Some(update)) = update else { break };
+            assert_eq!(update.htlcs, []);
+        }
+        world.hold_htlcs(false).await;
+    };
+    tokio::join!(slow_nodes::pay_as_another_client(&world.cluster.lnds[ALICE], &invoice), watch);
+    assert_eq!(world.wait_final(0, &invoice).await.status(), PaymentStatus::Succeeded);
 }

@@ -23,7 +23,7 @@ async fn freeze(lnd: &mut Lnd) {
     wait_until("the node has stopped", is_frozen).await;
 }
 
-async fn pay_as_another_client(lnd: &Lnd, invoice: &ForeignInvoice) {
+pub(super) async fn pay_as_another_client(lnd: &Lnd, invoice: &ForeignInvoice) {
     let endpoint = EndpointConfig { address: lnd.grpc.to_string(), tls_cert: lnd.tls_cert.clone().into() };
     let channel = NodeWiring::default().lnd.listener(&endpoint).connect().await.unwrap();
     let mut request = Request::new(SendPaymentRequest {
