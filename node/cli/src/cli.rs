@@ -188,7 +188,7 @@ struct AddReplicaArgs {
     /// Cluster directory created by `muxd init`. It must contain ca.key.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Id of the new replica. It must never have been used in this cluster.
+    /// Id of the new replica. It must never have been used in this cluster, so that old data cannot vote.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     id: u16,
     /// Address at which the other replicas reach the new replica. With the address of an earlier replica, the new one

@@ -46,7 +46,7 @@ pub(super) struct ProxyArgs {
     #[arg(long, requires = "check")]
     connect: bool,
     /// Make the proxy with this configuration forget all restores, so that an earlier cluster can use it again. Stop the
-    /// restored cluster first.
+    /// restored cluster first, or both clusters can settle and pay.
     #[arg(long, conflicts_with = "check")]
     reset_fence: bool,
     /// How to run the standby process that takes over when the active proxy dies.

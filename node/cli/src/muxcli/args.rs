@@ -345,7 +345,7 @@ pub enum MemberCommand {
     Want(WantArgs),
     /// Add a running replica as a learner, and promote it to voter once it has caught up.
     Add {
-        /// Id of the new replica. It must never have been used in this cluster.
+        /// Id of the new replica. It must never have been used in this cluster, so that old data cannot vote.
         #[arg(value_parser = replica)]
         id: u64,
         /// Raft address (host:port) at which the other replicas reach the new replica.
@@ -425,7 +425,7 @@ pub enum HtlcCommand {
         #[arg(long, default_value_t = 100, value_parser = count::<u32>)]
         limit: u32,
     },
-    /// Manually record the outcome of an HTLC that LND can no longer report on. This cannot be undone.
+    /// Manually record the outcome of an HTLC that LND can no longer report on. This cannot be undone, because applications act on it.
     Resolve {
         /// Alias or public key of the front node.
         #[arg(long, value_name = "NODE")]

@@ -53,7 +53,7 @@ pub enum WebhookCommand {
         #[arg(long, value_name = "on|off", value_parser = switch)]
         payments: Option<bool>,
     },
-    /// Pause deliveries until the webhook is resumed. No events are lost.
+    /// Pause deliveries until the webhook is resumed. No events are lost, unless retention removes them.
     Pause {
         /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]

@@ -46,7 +46,7 @@ pub enum FrontNodeCommand {
     Remove {
         /// Alias or public key of the front node.
         node: String,
-        /// Remove the node even if it has unresolved HTLCs, or is an active offer's last front node.
+        /// Remove the node even if it has unresolved HTLCs, or is an active offer's last front node. Those HTLCs may be lost.
         #[arg(long)]
         force: bool,
     },

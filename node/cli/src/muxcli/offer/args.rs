@@ -77,7 +77,7 @@ pub struct NewOffer {
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub app: Option<String>,
     /// Alias or public key of a front node that receives the requests. Repeat it for up to 4 nodes. They can never be
-    /// changed. Default: up to 3 that work.
+    /// changed, because the offer encodes them. Default: up to 3 that work.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub front_node: Vec<String>,
     /// Idempotency key. Repeating the command with the same key returns the same offer.

@@ -51,7 +51,8 @@ pub enum PaymentCommand {
         #[arg(long, value_name = "SEQUENCE", value_parser = count::<u64>)]
         after: Option<u64>,
     },
-    /// Manually record the outcome of a payment that its front node can no longer report. This cannot be undone.
+    /// Manually record the outcome of a payment that its front node can no longer report. This cannot be undone, because
+    /// applications act on it.
     ///
     /// Needs the macaroon from `muxd bake-budget-admin`.
     Resolve(ResolveArgs),
@@ -59,7 +60,8 @@ pub enum PaymentCommand {
     ///
     /// Needs --config, or the macaroon from `muxd bake-budget-admin`. It is safe to repeat.
     Reconcile {
-        /// Confirm that no replica of the original cluster can still reach a front node (required).
+        /// Confirm that no replica of the original cluster can still reach a front node, where it could pay an invoice
+        /// a second time (required).
         #[arg(long)]
         former_replicas_stopped: bool,
         /// A node that has had the right to pay since the backup. Repeat the flag to name all of them. Required unless the
@@ -75,7 +77,7 @@ pub enum PaymentCommand {
         /// Alias or public key of the paying node.
         node: String,
         /// Withdraw the declaration. Do this before another client pays an invoice that an application may send
-        /// or track.
+        /// or track, or the application may refund it.
         #[arg(long)]
         off: bool,
     },
