@@ -318,7 +318,7 @@ pub enum Command {
         session: SessionId,
         /// The HTLCs, at most [`HTLCS_PER_ENTRY_MAX`].
         offers: Vec<ProposedHtlc>,
-        /// The records of each HTLC, at most [`RECORD_BYTES_PER_ENTRY_MAX`](super::parts::RECORD_BYTES_PER_ENTRY_MAX)
+        /// The records of each HTLC, at most [`RECORD_BYTES_PER_ENTRY_MAX`](super::model::parts::RECORD_BYTES_PER_ENTRY_MAX)
         /// bytes in total.
         records: Vec<CustomRecords>,
     },

@@ -204,7 +204,7 @@ pub struct Invoice {
     /// The gap-free sequence number of the settle decision, or 0 if there is none yet.
     pub decision_index: u64,
     /// The sequence number assigned when the invoice becomes SETTLED or PARTIAL, or 0 until then. With
-    /// [`super::State::settled_at_decision`], it is assigned at the settle decision.
+    /// [`super::receiving::Receiving::settled_at_decision`], it is assigned at the settle decision.
     pub settle_index: u64,
     /// Log time of creation.
     pub created_at_ms: LogTimeMs,
@@ -214,7 +214,7 @@ pub struct Invoice {
     pub finalized_at_ms: LogTimeMs,
     /// The number of the current or most recent payment attempt (HTLC set).
     pub attempt: u32,
-    /// The current HTLC set: incomplete, accepted or decided. See [`super::State::sets_of`] for competing sets.
+    /// The current HTLC set: incomplete, accepted or decided. See [`super::receiving::Receiving::sets_of`] for competing sets.
     pub set: Option<HtlcSet>,
     /// The total amount that LND confirmed as settled.
     pub received_msat: Msat,

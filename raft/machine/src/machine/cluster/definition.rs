@@ -129,7 +129,7 @@ pub enum DefinitionCommand {
     },
 }
 
-/// The arguments of [`Command::PutFrontNodeAccess`], and the terms that take effect with them.
+/// The arguments of `Command::PutFrontNodeAccess`, and the terms that take effect with them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
     /// The front node.
@@ -312,7 +312,7 @@ impl ClusterHandler<'_> {
         Reply::Done
     }
 
-    /// Executes [`Command::PutFrontNodeAccess`], which ends the terms of an earlier join.
+    /// Executes `Command::PutFrontNodeAccess`, which ends the terms of an earlier join.
     pub(crate) fn put_access_without_terms(
         &mut self,
         node: NodePubkey,

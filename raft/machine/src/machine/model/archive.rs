@@ -2,7 +2,7 @@
 //! finished outgoing payments and the pages of the ledger.
 //!
 //! The archive is a sequence of immutable records, numbered from 0 and derived only from the Raft log. The state holds
-//! their count and rolling hash ([`ArchiveTip`]). [`super::State::apply`] returns new records, and its caller stores
+//! their count and rolling hash ([`ArchiveTip`]). [`crate::machine::State::apply`] returns new records, and its caller stores
 //! them. If a retention period is set, the oldest records are pruned.
 
 use super::event::Event;

@@ -13,23 +13,23 @@ use serde::{Deserialize, Serialize};
 pub enum Reply {
     /// The command succeeded and returns no data.
     Done,
-    /// The session that [`super::Command::LinkUp`] opened.
+    /// The session that [`crate::machine::Command::LinkUp`] opened.
     Session(SessionId),
-    /// The reply to [`super::Command::OfferHtlcs`]: one result per HTLC, in order.
+    /// The reply to [`crate::machine::Command::OfferHtlcs`]: one result per HTLC, in order.
     Offers(Vec<HtlcReply>),
-    /// The reply to [`super::Command::AddInvoice`].
+    /// The reply to [`crate::machine::Command::AddInvoice`].
     InvoiceAdded {
         /// The sequence number assigned to the invoice.
         add_index: u64,
     },
-    /// The reply to [`super::Command::SettleInvoice`].
+    /// The reply to [`crate::machine::Command::SettleInvoice`].
     Settle(SettleReply),
-    /// The reply to [`super::Command::HtlcFinals`]: the `(chan_id, htlc_id)` of each HTLC that the state does not
+    /// The reply to [`crate::machine::Command::HtlcFinals`]: the `(chan_id, htlc_id)` of each HTLC that the state does not
     /// contain.
     UnknownHtlcs(Vec<(u64, u64)>),
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
-    /// The reply to [`super::Command::PutWebhook`]. Used from feature level 6 on.
+    /// The reply to [`crate::machine::Command::PutWebhook`]. Used from feature level 6 on.
     Webhook {
         /// The webhook's id.
         id: u64,
@@ -44,7 +44,7 @@ pub enum HtlcReply {
     /// The settle or fail decision, whether new or recorded earlier.
     Decided(Verdict),
     /// Nothing changed, and the link must propose the HTLC again. Either the session is not the current one or, from
-    /// feature level 4 on, no height is known to validate the HTLC (see [`super::State::can_judge`]).
+    /// feature level 4 on, no height is known to validate the HTLC (see [`crate::machine::receiving::SetView::can_judge`]).
     Stale,
 }
 
@@ -137,7 +137,7 @@ pub struct ApplyOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alarm {
     /// LND reported that it settled an HTLC without a settle decision. The HTLC is kept forever: see
-    /// [`super::State::unexpected_settles`].
+    /// [`crate::machine::receiving::Receiving::unexpected_settles`].
     SettledWithoutDecision(CircuitKey),
     /// An HTLC of a decided set or of an accepted hold invoice is final, and its funds were not received.
     DecidedPartLost(CircuitKey),

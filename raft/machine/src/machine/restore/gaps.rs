@@ -72,7 +72,7 @@ impl Restore {
         self.gaps.iter().any(|gap| gap.is_at(node))
     }
 
-    /// Returns whether this front node waits for [`RecoveryCommand::FinishCheck`].
+    /// Returns whether this front node waits for [`super::RecoveryCommand::FinishCheck`].
     #[must_use]
     pub fn awaits_check(&self, node: &NodePubkey) -> bool {
         self.unchecked.contains_key(node)

@@ -32,7 +32,7 @@ const DEFINITION_TAGS: Tags<DefinitionRecords> = &[
     (16, fields!(left_nodes)),
 ];
 
-/// The number with which postcard encodes [`Command::Extended`].
+/// The number with which postcard encodes `Command::Extended`.
 const EXTENDED_VARIANT: u32 = 42;
 
 /// The base command stays encoded, so that the decoder can refuse nested commands before it recurses.
