@@ -192,16 +192,12 @@ pub(super) async fn ask(
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Queries the peers like [`ask`], for a replica that has not joined in yet.
+/// Checks the peers' levels for a replica that has not joined in yet.
 ///
 /// # Errors
 /// A peer would keep the cluster below [`FLOOR`], where this replica takes no payments. Above it, an older peer stops by
 /// itself.
-pub(super) async fn ask_for_admission(
-    local: &LocalReplica,
-    peers: impl Iterator<Item = (&ReplicaId, &String)>,
-) -> io::Result<PeerStatuses> {
-    let statuses = ask(local, peers).await;
+pub(super) fn check_levels(local: &LocalReplica, statuses: &PeerStatuses) -> io::Result<()> {
     let is_lower = |status: &PeerStatus| level_allowed_by(status) < local.known_peers.feature_level_max();
     for (id, status) in statuses.iter().filter(|(_, one)| is_lower(one) && local.feature_level() < FLOOR) {
         if let Err(error) = level::check_peer(&format!("replica {id}"), program(status).feature_level_max) {
@@ -217,7 +213,7 @@ pub(super) async fn ask_for_admission(
             )));
         }
     }
-    Ok(statuses)
+    Ok(())
 }
 
 /// Queries a replica's status and records its version.

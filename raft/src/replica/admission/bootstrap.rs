@@ -5,7 +5,7 @@ use crate::machine::State;
 use crate::mutant::{Mutant, planted};
 use crate::network::ParticipationLevel;
 use crate::replica::core::{LocalReplica, ReplicaCore};
-use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask_for_admission, leaders_named};
+use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask, check_levels, leaders_named};
 use crate::types::{LogIndex, ReplicaId};
 use std::collections::BTreeMap;
 use std::io;
@@ -66,7 +66,8 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
     let mut named = BTreeMap::new();
     let mut since = None;
     loop {
-        let statuses = ask_for_admission(&core.local, others(&core.local, &named).iter()).await?;
+        let statuses = ask(&core.local, others(&core.local, &named).iter()).await;
+        check_levels(&core.local, &statuses)?;
         named.extend(leaders_named(&statuses));
         if core.local.peers.stores().is_nameless()
             && let Some(waits) = core.membership.ask_for_seat(&statuses).await?

@@ -3,16 +3,19 @@ use crate::log::LogStore;
 use crate::machine::{LogPosition, State};
 use crate::raft_types::position;
 use crate::replica::core::{LocalReplica, ReplicaCore};
-use crate::replica::peer_status::{PeerStatuses, ask_for_admission, leaders_named};
+use crate::replica::peer_status::{
+    ANSWER_MAX, PeerStatuses, check_levels, leaders_named, peer_status_within,
+};
 use crate::types::ReplicaId;
-use std::collections::BTreeMap;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const START_PAUSE: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Time within which every running peer is expected to respond.
+/// Time after the first response within which every running peer is expected to respond.
 const ANSWER_WAIT: Duration = Duration::from_millis(300);
 
 /// Checks that the store is not an outdated copy before the replica participates again. With an outdated store, it
@@ -30,13 +33,33 @@ pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::
         sleep(START_PAUSE).await;
     }
     let (known, mut others) = electorate(&core.local);
-    let (started, mut reminder) = (Instant::now(), WaitMessageThrottle::new());
+    let (started, mut first_answer, mut reminder) = (Instant::now(), None, WaitMessageThrottle::new());
+    // Each peer is asked until it answers, so that a silent one delays no other, and a slow answer still counts.
+    let (mut requests, mut asked, mut statuses) = (FuturesUnordered::new(), BTreeSet::new(), Vec::new());
+    let request = async |id, address: String| {
+        let answer = peer_status_within(&core.local, ANSWER_MAX, id, &address).await;
+        if answer.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
+        (id, answer)
+    };
     loop {
         others.extend(core.local.heard.callers());
         others.remove(&core.local.id);
-        let statuses = ask_for_admission(&core.local, others.iter()).await?;
+        let unasked = others.iter().filter(|(id, _)| asked.insert(**id));
+        requests.extend(unasked.map(|(id, address)| request(*id, address.clone())));
+        match timeout(RETRY_PAUSE, requests.next()).await {
+            Ok(Some((id, Ok(status)))) => {
+                first_answer.get_or_insert_with(Instant::now);
+                statuses.push((id, status));
+            }
+            Ok(Some((id, Err(_)))) => drop(asked.remove(&id)),
+            Ok(None) | Err(_) => {}
+        }
+        check_levels(&core.local, &statuses)?;
         judge(core.local.id, end, &statuses)?;
-        if suffice(core.local.id, &known, &mut others, &statuses, started.elapsed() >= ANSWER_WAIT) {
+        let waited = first_answer.unwrap_or(started).elapsed() >= ANSWER_WAIT;
+        if suffice(core.local.id, &known, &mut others, &statuses, waited) {
             tracing::debug!(
                 asked = others.len(),
                 answered = statuses.len(),
@@ -60,7 +83,6 @@ pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::
             tracing::warn!("{waits}");
         }
         core.founding.wait_for(Some(waits));
-        sleep(RETRY_PAUSE).await;
     }
 }
 
