@@ -15,8 +15,8 @@ use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::{
-    AddApplicationRequest, AddInvoiceRequest, ConfirmBackupRequest, InvoiceState, ReconcilePaymentsRequest,
-    Settings,
+    AddApplicationRequest, AddInvoiceRequest, ConfirmBackupRequest, GetSendingStatusRequest, InvoiceState,
+    ReconcilePaymentsRequest, ResolvePaymentRequest, Settings, resolve_payment_request,
 };
 use mux_raft::machine::restore::{MAY_LACK_INTERNAL, RestoreGap};
 use mux_raft::network::PeerChannel;
@@ -184,11 +184,25 @@ impl OwnPayments {
             sleep(RETRY_DELAY).await;
         }
         while self.state.lock().running > 0 {
+            self.fail_unsent(&admin).await;
             sleep(RETRY_DELAY).await;
         }
         self.sending.stop();
         self.log(format_args!("all own invoices are paid again"));
         futures::future::join_all(self.amounts().into_keys().map(|hash| self.race(hash, true))).await;
+    }
+
+    /// A restore leaves an attempt in doubt if its request never reached LND, which could also have deleted its record.
+    async fn fail_unsent(&self, admin: &Macaroon) {
+        let mut client = SendingServiceClient::new(self.channel());
+        let status = client.get_sending_status(authorized(GetSendingStatusRequest {}, admin)).await;
+        let in_doubt = status.map(|status| status.into_inner().in_doubt).unwrap_or_default();
+        for payment in in_doubt.into_iter().filter(|payment| payment.doubt.contains("was deleted")) {
+            self.log(format_args!("the operator fails the payment with index {}", payment.index));
+            let outcome = Some(resolve_payment_request::Outcome::Failed(true));
+            let request = ResolvePaymentRequest { hash: payment.hash, outcome, fee_msat: 0 };
+            drop(client.resolve_payment(authorized(request, admin)).await);
+        }
     }
 
     async fn issue(&self) -> Option<(PaymentHash, OwnOrder)> {
