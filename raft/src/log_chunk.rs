@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Consecutive committed entries of one generation.
 #[derive(Clone, derive_more::Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogChunk {
-    /// The cluster's [`State::generation`].
+    /// The cluster's [generation](crate::machine::restore::Restore::generation).
     pub generation: u64,
     /// The generation from which the cluster was restored, and the last entry that the restore had.
     pub(crate) parent: Option<(u64, LogIndex)>,

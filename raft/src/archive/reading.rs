@@ -17,9 +17,9 @@ pub struct FoundInvoice {
     pub invoice: Invoice,
     /// The HTLCs of the invoice's set, sorted by circuit key.
     pub htlcs: Vec<Htlc>,
-    /// The block deadline of an accepted, undecided set: see [`State::settle_deadline_height`].
+    /// The block deadline of an accepted, undecided set: see [`crate::machine::receiving::SetView::settle_deadline_height`].
     pub settle_deadline_height: Option<BlockHeight>,
-    /// The estimated log time of the block deadline: see [`State::settle_deadline_ms`].
+    /// The estimated log time of the block deadline: see [`crate::machine::receiving::SetView::settle_deadline_ms`].
     pub settle_deadline_ms: Option<LogTimeMs>,
 }
 

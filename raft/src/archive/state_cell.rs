@@ -53,7 +53,7 @@ impl StateCell {
         reader(&self.state.read())
     }
 
-    /// Returns [`State::credential_key`] without waiting for a batch that is being applied. It is never older than a
+    /// Returns the credential key without waiting for a batch that is being applied. It is never older than a
     /// state that was read before.
     #[must_use]
     pub fn credential_key(&self) -> KeyPhase {

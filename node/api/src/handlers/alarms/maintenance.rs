@@ -16,7 +16,7 @@ type Nodes = BTreeSet<NodePubkey>;
 const NEWEST: InvoicePage =
     InvoicePage { order: InvoiceOrder::Added, first: 1, last: u64::MAX, newest_first: true, limit: 100 };
 
-/// Returns the nodes that [`State::is_in_maintenance`] must not excuse. Reads the archive only while such a node is down.
+/// Returns the nodes that maintenance must not excuse. Reads the archive only while such a node is down.
 pub(super) async fn needed_nodes(context: &Context) -> Nodes {
     let (down, others): (Nodes, Nodes) = context.read_cluster(|state| {
         let all = state.cluster.front_nodes().map(|front| front.node);
