@@ -253,6 +253,8 @@ pub(super) async fn reconcile(
     let mut payments = world.ledger.snapshot();
     let file = engine.cluster.dir().join("payments.json");
     std::fs::write(file, serde_json::to_vec(&payments)?)?;
+    // The cluster learns that CLN has lost an HTLC on chain when CLN forgets the channel. Its simulator does so after 10 blocks.
+    let _ = super::faults::mine(&engine.cluster.lnds, 10).await;
     let view = engine.cluster.take_books(&payments, REST_MAX).await?;
     let is_settled = |payment: &&mut crate::ledger::PaymentRecord| {
         payment.ends == [PaymentOutcome::Settled] && !payment.order.foreign
