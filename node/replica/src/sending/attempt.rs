@@ -412,11 +412,9 @@ impl AttemptTracker<'_> {
                 "the original cluster sent this hash again: run `muxcli payment reconcile`",
             );
         }
-        // An application must not see the HTLCs of another client's payment.
-        let is_shown =
-            |record: &&Payment| record.status() == PaymentStatus::InFlight && (is_of_payment || !is_owned);
-        if let Some(record) = record.as_ref().filter(is_shown) {
-            self.sender.watches.lock().note_htlcs(tag, &record.htlcs);
+        if let Some(record) = record.as_ref().filter(|record| record.status() == PaymentStatus::InFlight) {
+            // An application must not see the HTLCs of another client's payment.
+            self.sender.watches.lock().note_htlcs(tag, &record.htlcs, is_of_payment || !is_owned);
         }
         let record = record.map(|record| PaymentRecord { tag: found, ..records::record(record) });
         let mut watches = self.sender.watches.lock();

@@ -9,7 +9,7 @@ use super::nodes::PayingNodes;
 use super::records::failure;
 use super::timers::{CALL_TIMEOUT, CHECK_MAX};
 use mux_raft::machine::model::FrontNodeMode;
-use mux_raft::machine::sending::{AttemptTag, Cause, FailureReason, Outcome};
+use mux_raft::machine::sending::{AttemptRequest, AttemptTag, Cause, FailureReason, Outcome};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use tokio::time::{Instant, sleep};
 
@@ -55,7 +55,9 @@ impl Sender {
                 if is_over || (is_starter && self.permits.is_draining()) {
                     break;
                 }
-                if !self.has_usable_node(hash, tag, &outcome).await {
+                // A node's report of another client's payment must be followed, so it is no reason to fail.
+                let next = self.next_attempt(hash, tag, &outcome).await;
+                if next.is_none_or(|next| next.only_tracks() && !is_starter) {
                     usable_since = None;
                 } else if is_starter {
                     break;
@@ -70,8 +72,13 @@ impl Sender {
     }
 
     /// A node that was just enabled may still be starting.
-    async fn has_usable_node(&self, hash: &PaymentHash, tag: AttemptTag, outcome: &Outcome) -> bool {
-        let is_enabled = self.nodes().is_some_and(|nodes| self.has_enabled_node(nodes));
-        is_enabled && Box::pin(self.plan_next(hash, tag, outcome)).await.is_some()
+    async fn next_attempt(
+        &self,
+        hash: &PaymentHash,
+        tag: AttemptTag,
+        outcome: &Outcome,
+    ) -> Option<AttemptRequest> {
+        self.nodes().filter(|nodes| self.has_enabled_node(nodes))?;
+        Box::pin(self.plan_next(hash, tag, outcome)).await
     }
 }

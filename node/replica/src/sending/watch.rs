@@ -37,7 +37,7 @@ struct TrackedAttempt {
     /// Since when, and why, LND has not confirmed that an HTLC is in flight.
     unconfirmed: Option<(Instant, String)>,
     is_reported: bool,
-    /// The HTLCs in LND's record, and [`TrackedAttempts::version`] at their last change.
+    /// The HTLCs in LND's record, and [`TrackedAttempts::version`] at their last change, or 0 if they are not shown.
     htlcs: Vec<HtlcAttempt>,
     version: u64,
 }
@@ -83,10 +83,10 @@ impl TrackedAttempts {
         })
     }
 
-    pub(super) fn note_htlcs(&mut self, tag: AttemptTag, htlcs: &[HtlcAttempt]) {
+    pub(super) fn note_htlcs(&mut self, tag: AttemptTag, htlcs: &[HtlcAttempt], are_shown: bool) {
         if let Some(watch) = self.tracked.get_mut(&tag).filter(|watch| watch.htlcs != htlcs) {
             self.version += 1;
-            (watch.htlcs, watch.version) = (htlcs.to_vec(), self.version);
+            (watch.htlcs, watch.version) = (htlcs.to_vec(), if are_shown { self.version } else { 0 });
         }
     }
 

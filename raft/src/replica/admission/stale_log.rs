@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const START_PAUSE: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Time after the first response within which every running peer is expected to respond.
+/// Time after the latest response within which every other running peer is expected to respond.
 const ANSWER_WAIT: Duration = Duration::from_millis(300);
 
 /// Checks that the store is not an outdated copy before the replica participates again. With an outdated store, it
@@ -33,7 +33,7 @@ pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::
         sleep(START_PAUSE).await;
     }
     let (known, mut others) = electorate(&core.local);
-    let (started, mut first_answer, mut reminder) = (Instant::now(), None, WaitMessageThrottle::new());
+    let (mut last_answer, mut reminder) = (Instant::now(), WaitMessageThrottle::new());
     // Each peer is asked until it answers, so that a silent one delays no other, and a slow answer still counts.
     let (mut requests, mut asked, mut statuses) = (FuturesUnordered::new(), BTreeSet::new(), Vec::new());
     let request = async |id, address: String| {
@@ -50,7 +50,7 @@ pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::
         requests.extend(unasked.map(|(id, address)| request(*id, address.clone())));
         match timeout(RETRY_PAUSE, requests.next()).await {
             Ok(Some((id, Ok(status)))) => {
-                first_answer.get_or_insert_with(Instant::now);
+                last_answer = Instant::now();
                 statuses.push((id, status));
             }
             Ok(Some((id, Err(_)))) => drop(asked.remove(&id)),
@@ -58,7 +58,7 @@ pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::
         }
         check_levels(&core.local, &statuses)?;
         judge(core.local.id, end, &statuses)?;
-        let waited = first_answer.unwrap_or(started).elapsed() >= ANSWER_WAIT;
+        let waited = last_answer.elapsed() >= ANSWER_WAIT;
         if suffice(core.local.id, &known, &mut others, &statuses, waited) {
             tracing::debug!(
                 asked = others.len(),

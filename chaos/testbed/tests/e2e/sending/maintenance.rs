@@ -124,3 +124,15 @@ async fn an_application_does_not_see_the_htlcs_of_a_client_that_pays_while_it_wa
     tokio::join!(slow_nodes::pay_as_another_client(&world.cluster.lnds[ALICE], &invoice), watch);
     assert_eq!(world.wait_final(0, &invoice).await.status(), PaymentStatus::Succeeded);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the payment's timeout; the stage `long-tests` runs it"]
+async fn slow_node_that_another_client_paid_through_keeps_an_abandoned_payment_from_failing() {
+    let mut world = with_disabled_node(3).await;
+    let invoice = begin_waiting(&world, 0, 20).await;
+    world.world.cluster.replicas[0].process.kill().await.unwrap();
+    slow_nodes::pay_as_another_client(&world.cluster.lnds[ALICE], &invoice).await;
+    let enable = || async { world.try_cli(1, &["front-node", "enable", "alice"]).await.done().then_some(()) };
+    wait_until("the others have a leader, and enable the node", enable).await;
+    assert_eq!(world.wait_final(1, &invoice).await.status(), PaymentStatus::Succeeded);
+}

@@ -78,7 +78,7 @@ impl Filter {
 
     /// Matches the amount and the text. This may decode the payment request, which is slow.
     pub(in crate::handlers) fn matches_payment(&self, payment: &OutgoingPayment) -> bool {
-        let fee_msat = payment.success().map_or(0, |success| success.fee_msat.0);
+        let fee_msat = payment.success().filter(|paid| !paid.is_foreign).map_or(0, |paid| paid.fee_msat.0);
         self.matches_amount(&[payment.amount_msat, Msat(payment.amount_msat.0.saturating_add(fee_msat))])
             && self.text.as_ref().is_none_or(|text| {
                 text.starts_request(&payment.order.payment_request)
