@@ -6,7 +6,7 @@
 //! replica.
 //!
 //! * `disk`: the on-disk archive for replicas. `memory`: the in-memory archive for tests.
-//! * `keys`: the index keys of records. `reading`, `events`, `payments`, `ledger`: queries that combine the state
+//! * `keys`: the index keys of records. `reading`, `events`, `payments`, `references`, `ledger`: queries that combine the state
 //!   and the archive. `scoped`: the view of one application.
 //! * `state_cell`: holds both. `recent_hashes`: the state's last hashes.
 
@@ -20,6 +20,7 @@ mod payments;
 mod reading;
 pub(crate) mod recent_hashes;
 mod records;
+mod references;
 mod scoped;
 pub(crate) mod state_cell;
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use keys::{InvoiceOrder, RecordKeys};
 pub use ledger::LedgerView;
 pub use memory::MemoryArchive;
 pub use reading::{FoundInvoice, InvoicePage};
+pub use references::TooManyReferences;
 pub use scoped::ScopedCell;
 
 use crate::damage::JOIN_ANEW;
@@ -173,6 +175,17 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
         owner: ApplicationId,
         page: InvoicePage,
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable>;
+
+    /// Returns up to `limit` records that may have this key in the hash index, newest first.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    fn with_key(
+        &self,
+        tip: &ArchiveTip,
+        key: PaymentHash,
+        limit: usize,
+    ) -> Result<Vec<ArchiveRecord>, ArchiveUnreadable>;
 
     /// Returns the recorded parts of the finished invoice with this add index.
     ///

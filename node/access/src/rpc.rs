@@ -28,10 +28,14 @@ const BUDGETS: &[RequiredPermission] = &[("budget", "write")];
 /// The permissions for RPCs that can stop the cluster or cost money. Only an administrator's macaroon has both.
 pub(crate) const OPERATE: &[RequiredPermission] = &[("info", "write"), ("offchain", "write")];
 
+/// The header and metadata key of an idempotency key.
+pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
 pub(crate) const CREATE_TICKET: &str = "/mux.v1.ConsoleService/CreateLoginTicket";
 pub(crate) const LOGIN: &str = "/mux.v1.ConsoleService/Login";
 pub(crate) const LOGOUT: &str = "/mux.v1.ConsoleService/Logout";
 pub(crate) const GET_SESSION: &str = "/mux.v1.ConsoleService/GetSession";
+const PAY: &str = "/mux.v1.SendingService/Pay";
 const FETCH_INVOICE: &str = "/mux.v1.OfferService/FetchInvoice";
 
 /// Every RPC that a replica serves, except gRPC health checks and reflection.
@@ -40,7 +44,7 @@ pub const RPCS: &[Rpc] = &[
     scoped("/lnrpc.Lightning/GetInfo", INFO).get("/v1/getinfo").without_quorum(),
     scoped("/lnrpc.Lightning/ChannelBalance", OFFCHAIN).get("/v1/balance/channels").without_quorum(),
     scoped("/lnrpc.Lightning/WalletBalance", ONCHAIN).get("/v1/balance/blockchain").without_quorum(),
-    scoped("/lnrpc.Lightning/AddInvoice", WRITE_INVOICES).post("/v1/invoices"),
+    scoped("/lnrpc.Lightning/AddInvoice", WRITE_INVOICES).keyed().post("/v1/invoices"),
     scoped("/lnrpc.Lightning/ListInvoices", READ_INVOICES).get("/v1/invoices").large_list(),
     scoped("/lnrpc.Lightning/LookupInvoice", READ_INVOICES).get("/v1/invoice/{r_hash_str}"),
     scoped("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe").long_lived(),
@@ -81,39 +85,65 @@ pub const RPCS: &[Rpc] = &[
         .get("/v2/invoices/subscribe/{r_hash}")
         .long_lived(),
     scoped("/invoicesrpc.Invoices/CancelInvoice", WRITE_INVOICES)
+        .repeatable()
         .unlimited()
         .audited()
         .post("/v2/invoices/cancel"),
-    scoped("/invoicesrpc.Invoices/AddHoldInvoice", WRITE_INVOICES).post("/v2/invoices/hodl"),
-    scoped("/invoicesrpc.Invoices/SettleInvoice", WRITE_INVOICES).unlimited().post("/v2/invoices/settle"),
-    scoped("/invoicesrpc.Invoices/LookupInvoiceV2", WRITE_INVOICES).get("/v2/invoices/lookup"),
-    scoped("/invoicesrpc.Invoices/CreateOffer", WRITE_INVOICES).audited().post("/v2/invoices/createoffer"),
+    scoped("/invoicesrpc.Invoices/AddHoldInvoice", WRITE_INVOICES).keyed().post("/v2/invoices/hodl"),
+    scoped("/invoicesrpc.Invoices/SettleInvoice", WRITE_INVOICES)
+        .repeatable()
+        .unlimited()
+        .post("/v2/invoices/settle"),
+    scoped("/invoicesrpc.Invoices/LookupInvoiceV2", WRITE_INVOICES).repeatable().get("/v2/invoices/lookup"),
+    scoped("/invoicesrpc.Invoices/CreateOffer", WRITE_INVOICES)
+        .keyed()
+        .audited()
+        .post("/v2/invoices/createoffer"),
     scoped("/invoicesrpc.Invoices/DecodeOffer", READ_INVOICES)
         .get("/v2/invoices/decodeoffer/{offer}")
         .without_quorum(),
     scoped("/invoicesrpc.Invoices/ListOffers", READ_INVOICES).get("/v2/invoices/offers"),
-    scoped("/invoicesrpc.Invoices/DisableOffer", WRITE_INVOICES).audited().post("/v2/invoices/disableoffer"),
-    scoped("/invoicesrpc.Invoices/EnableOffer", WRITE_INVOICES).audited().post("/v2/invoices/enableoffer"),
+    scoped("/invoicesrpc.Invoices/DisableOffer", WRITE_INVOICES)
+        .repeatable()
+        .audited()
+        .post("/v2/invoices/disableoffer"),
+    scoped("/invoicesrpc.Invoices/EnableOffer", WRITE_INVOICES)
+        .repeatable()
+        .audited()
+        .post("/v2/invoices/enableoffer"),
     scoped("/lnmux.Service/GetInfo", INFO).without_quorum(),
     scoped("/lnmux.Service/AddInvoice", WRITE_INVOICES).without_quorum(),
     scoped("/lnmux.Service/SubscribeInvoiceAccepted", READ_INVOICES).long_lived(),
     scoped("/lnmux.Service/WaitForInvoiceFinalStatus", READ_INVOICES).long_lived(),
-    scoped("/lnmux.Service/SettleInvoice", WRITE_INVOICES).unlimited(),
-    scoped("/lnmux.Service/CancelInvoice", WRITE_INVOICES).unlimited().audited(),
+    scoped("/lnmux.Service/SettleInvoice", WRITE_INVOICES).repeatable().unlimited(),
+    scoped("/lnmux.Service/CancelInvoice", WRITE_INVOICES).repeatable().unlimited().audited(),
     scoped("/lnmux.Service/ListInvoices", READ_INVOICES).large_list(),
-    scoped("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).post("/mux/v1/invoices").without_quorum(),
+    scoped("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES)
+        .keyed()
+        .post("/mux/v1/invoices")
+        .without_quorum(),
     scoped("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).get("/mux/v1/invoice").without_quorum(),
     scoped("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).get("/mux/v1/invoices").without_quorum(),
     scoped("/mux.v1.InvoiceService/SubscribeEvents", READ_INVOICES).long_lived(),
-    scoped("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES).unlimited().post("/mux/v1/invoice/settle"),
+    scoped("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES)
+        .repeatable()
+        .unlimited()
+        .post("/mux/v1/invoice/settle"),
     scoped("/mux.v1.InvoiceService/CancelInvoice", WRITE_INVOICES)
+        .repeatable()
         .unlimited()
         .audited()
         .post("/mux/v1/invoice/cancel"),
-    scoped("/mux.v1.OfferService/CreateOffer", WRITE_INVOICES).audited().post("/mux/v1/offers"),
+    scoped("/mux.v1.OfferService/CreateOffer", WRITE_INVOICES).keyed().audited().post("/mux/v1/offers"),
     scoped("/mux.v1.OfferService/ListOffers", READ_INVOICES).get("/mux/v1/offers"),
-    scoped("/mux.v1.OfferService/DisableOffer", WRITE_INVOICES).audited().post("/mux/v1/offers/disable"),
-    scoped("/mux.v1.OfferService/EnableOffer", WRITE_INVOICES).audited().post("/mux/v1/offers/enable"),
+    scoped("/mux.v1.OfferService/DisableOffer", WRITE_INVOICES)
+        .repeatable()
+        .audited()
+        .post("/mux/v1/offers/disable"),
+    scoped("/mux.v1.OfferService/EnableOffer", WRITE_INVOICES)
+        .repeatable()
+        .audited()
+        .post("/mux/v1/offers/enable"),
     rpc("/mux.v1.OfferService/CheckOfferPaths", OVERVIEW).get("/mux/v1/offers/paths"),
     // The handler requires a macaroon that may pay. A refusal costs no money.
     Rpc { is_limited: true, ..payment(FETCH_INVOICE) }.post("/mux/v1/offers/fetch"),
@@ -249,6 +279,7 @@ pub const RPCS: &[Rpc] = &[
         .post("/mux/v1/search/invoices")
         .without_quorum(),
     scoped("/mux.v1.SearchService/SearchPayments", OFFCHAIN).post("/mux/v1/search/payments"),
+    Rpc { is_limited: true, ..payment(PAY) }.keyed().post("/mux/v1/pay"),
     scoped("/mux.v1.SendingService/GetSendingStatus", OFFCHAIN).get("/mux/v1/sending").without_quorum(),
     scoped("/mux.v1.SendingService/ListOutgoingPayments", OFFCHAIN).get("/mux/v1/sending/payments"),
     scoped("/mux.v1.SendingService/GetOutgoingPayment", OFFCHAIN).unlimited().get("/mux/v1/sending/payment"),
@@ -304,8 +335,20 @@ pub struct Rpc {
     is_large_list: bool,
     /// True if the handler needs the caller's rights over outgoing payments.
     pub(crate) is_about_sending: bool,
+    repetition: Repetition,
     /// The HTTP method and path template of the REST route, if there is one. `{field}` stands for a request field.
     pub rest: Option<(Verb, &'static str)>,
+}
+
+/// What a second call with the same request does, unless the RPC only reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Repetition {
+    /// It may take effect again.
+    Unsafe,
+    /// It has no further effect.
+    Harmless,
+    /// It has no further effect if it has the same idempotency key.
+    Keyed,
 }
 
 /// An RPC's rule for the macaroons of applications. A permitted call sees only the caller's data.
@@ -378,6 +421,7 @@ const fn open(path: &'static str) -> Rpc {
         is_issuing: false,
         is_large_list: false,
         is_about_sending: false,
+        repetition: Repetition::Unsafe,
         rest: None,
     }
 }
@@ -419,6 +463,26 @@ impl Rpc {
         Self { is_limited: false, ..self }
     }
 
+    const fn keyed(self) -> Self {
+        Self { repetition: Repetition::Keyed, ..self }
+    }
+
+    const fn repeatable(self) -> Self {
+        Self { repetition: Repetition::Harmless, ..self }
+    }
+
+    /// Returns whether calls with the same idempotency key take effect only once.
+    pub fn takes_idempotency_key(&self) -> bool {
+        self.repetition == Repetition::Keyed
+    }
+
+    /// Returns whether the RPC must refuse an idempotency key, because it could not keep what the key promises.
+    pub fn refuses_idempotency_key(&self) -> bool {
+        let needed = self.permissions.unwrap_or_default();
+        let only_reads = !needed.is_empty() && needed.iter().all(|(_, action)| *action == "read");
+        self.repetition == Repetition::Unsafe && !only_reads && !matches!(self.rest, Some((Verb::Get, _)))
+    }
+
     const fn audited(self) -> Self {
         Self { is_always_audited: true, ..self }
     }
@@ -448,9 +512,9 @@ impl Rpc {
         self.permissions.unwrap_or_default().iter().any(|(entity, _)| *entity == "invoices")
     }
 
-    /// Returns whether a session token is valid for this RPC. A session can neither bake a macaroon nor renew itself.
+    /// Returns whether a session token is valid for this RPC. A session cannot pay, bake a macaroon or renew itself.
     pub fn is_for_console(&self) -> bool {
-        self.rest.is_some() && self.path.starts_with("/mux.v1.") && self.path != LOGIN
+        self.rest.is_some() && self.path.starts_with("/mux.v1.") && ![LOGIN, PAY].contains(&self.path)
     }
 
     pub fn is_limited(&self) -> bool {

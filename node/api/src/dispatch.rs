@@ -9,9 +9,11 @@ use axum::middleware::Next;
 use axum::response::Response;
 use mux_raft::types::ApplicationId;
 use muxd_access::macaroon::{ApplicationCaller, ApplicationGate};
+use muxd_access::rpc::{self, IDEMPOTENCY_KEY, Rpc};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tonic::Status;
 use tower::ServiceExt as _;
 
 /// The state of [`dispatch`].
@@ -34,12 +36,18 @@ impl Dispatcher {
     }
 }
 
-/// Serves the calls of applications. Only other callers reach the cluster-wide services in `next`.
+/// Refuses an idempotency key that would be ignored, and serves the calls of applications. Only other callers reach the cluster-wide services in `next`.
 pub(crate) async fn dispatch(
     State(this): State<Arc<Dispatcher>>,
     mut request: Request,
     next: Next,
 ) -> Response {
+    if request.headers().contains_key(IDEMPOTENCY_KEY)
+        && rpc::find(request.uri().path()).is_some_and(Rpc::refuses_idempotency_key)
+    {
+        let why = "this call cannot honour an idempotency key, and has done nothing: omit the key, or pay with mux.v1.SendingService/Pay";
+        return Status::invalid_argument(why).into_http();
+    }
     let Some(caller) = request.extensions().get::<ApplicationCaller>().copied() else {
         return next.run(request).await;
     };

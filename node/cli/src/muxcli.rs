@@ -4,6 +4,7 @@
 //! The exit code indicates whether a failed command can be retried: see [`Failure`].
 
 mod address;
+mod annotation;
 mod app;
 mod args;
 mod backup;
@@ -141,8 +142,13 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Restore(RestoreCommand::Finish(args)) => {
             return Box::pin(restore::finish(&mut client, args, json, formats)).await;
         }
-        Command::Restore(RestoreCommand::Accept { gaps: true }) => backup::accept_gaps(&client, json).await?,
-        Command::Restore(RestoreCommand::Accept { gaps: false }) => backup::accept(&mut client, json).await?,
+        Command::Restore(RestoreCommand::Accept { lost_keys: true, .. }) => {
+            backup::accept_lost_keys(&client, json).await?
+        }
+        Command::Restore(RestoreCommand::Accept { gaps: true, .. }) => {
+            backup::accept_gaps(&client, json).await?
+        }
+        Command::Restore(RestoreCommand::Accept { .. }) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,
         Command::Cluster(command) => run_cluster(&mut client, command, json).await?,
         Command::Member(command) => member::run(&mut client, command, json).await?,

@@ -4,7 +4,8 @@
 //! files. A parser accepts unambiguous input and never guesses. Its error shows a form that it accepts.
 //!
 //! * [`amount`], [`duration`], [`count`], [`switch`], [`address`] and [`identifier`] parse single values.
-//! * [`payment_request`] parses BOLT 11, and recognizes formats that are mistaken for it.
+//! * [`payment_request`] parses BOLT 11, and recognizes formats that are mistaken for it. [`pay_link`] parses
+//!   Lightning addresses and LNURLs.
 //! * [`description`] validates the text of a new invoice, offer or Lightning address.
 //! * [`encoded`] decodes bytes that were saved as hexadecimal or Base64 text. For text files, see
 //!   [`mux_raft_io::text_file`].
@@ -23,6 +24,7 @@ pub mod foreign_invoice;
 pub mod identifier;
 pub mod mask;
 pub mod mounted;
+pub mod pay_link;
 pub mod payment_request;
 pub mod shown;
 pub mod switch;

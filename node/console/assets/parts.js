@@ -304,3 +304,16 @@ export function copyButton(label, text) {
     return "Copied.";
   });
 }
+
+/**
+ * The rows for the reference and the metadata of an invoice or a payment.
+ * @param {{ reference: string, metadata: Record<string, string> }} record
+ * @returns {[string, Child][]}
+ */
+export function annotationFacts({ reference, metadata }) {
+  const entries = Object.entries(metadata).sort();
+  return [
+    ["Reference", reference && foreign(reference)],
+    ["Metadata", entries.length > 0 && entries.map(([key, value]) => h("div", {}, foreign(key), ": ", foreign(value)))],
+  ];
+}

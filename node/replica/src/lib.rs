@@ -21,6 +21,7 @@ pub mod macaroon;
 pub mod offers;
 pub mod paid_offers;
 pub mod payout_causes;
+pub mod recipients;
 pub mod sending;
 pub mod shutdown;
 pub mod telemetry;

@@ -1,4 +1,4 @@
-//! Finds how the invoices of events were paid: for which BOLT 12 offer, and whether internally.
+//! Finds the invoices of events, and for which BOLT 12 offer they were paid.
 
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
@@ -28,21 +28,8 @@ pub async fn of_events(
     details(events, scope, consensus, blocking, |invoice| invoice.offer_payment.as_deref().cloned()).await
 }
 
-/// Returns the invoices that these events report as settled, and that were paid internally.
-pub(crate) async fn settled_internally(
-    events: &[Event],
-    scope: Scope,
-    consensus: &Arc<dyn Consensus>,
-    blocking: &BlockingRunner,
-) -> anyhow::Result<BTreeSet<PaymentHash>> {
-    let may_have_any = consensus.state().read(|state| state.receiving.may_have_paid_internally());
-    let events = events.iter().filter(|event| may_have_any && event.state.is_decided());
-    let found =
-        details(events, scope, consensus, blocking, |invoice| invoice.is_paid_internally().then_some(()));
-    Ok(found.await?.into_keys().collect())
-}
-
-async fn details<T: Send + 'static>(
+/// Returns a detail of each event's invoice.
+pub(crate) async fn details<T: Send + 'static>(
     events: impl Iterator<Item = &Event>,
     scope: Scope,
     consensus: &Arc<dyn Consensus>,

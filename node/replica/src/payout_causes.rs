@@ -1,5 +1,6 @@
 //! Where an outgoing payment went, why an attempt failed, and what to do about it.
 
+use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::lnrpc::Payment;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{Cause, DETAIL_BYTES_MAX, Failure, FailureReason, Outcome, OutgoingPayment};
@@ -52,6 +53,12 @@ pub(crate) fn failure_with(cause: Cause, more: &str) -> Failure {
 /// Returns the cause for a blinded path that failed.
 pub(crate) fn of_path(key: &[u8]) -> Cause {
     Cause::Path(key.first_chunk().copied().map_or(0, u64::from_be_bytes))
+}
+
+/// Returns the description in a payment's request.
+pub fn description(payment: &OutgoingPayment) -> Option<String> {
+    let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok()?;
+    Some(invoice.raw_invoice().description()?.as_inner().0.clone())
 }
 
 /// Returns a payment's destination, unless blinded paths hide it or retention has removed it.

@@ -32,8 +32,9 @@ pub use deliveries::{
 };
 pub use dispatcher::{Dispatcher, run};
 pub use failures::LatestFailures;
+pub use feed::FeedReader;
 pub use key::SigningKey;
-pub use message::{Change, Message};
+pub use message::{Change, EVENT_TYPES, Message};
 pub use sender::{ConnectionPool, ResolveError, Sender, SystemNetwork, WebhookNetwork};
 pub use target::{Target, WebhookUrlError};
 

@@ -238,6 +238,9 @@ pub struct AcceptRestorationRequest {
     /// Accept the restore's gaps instead, so that subscribers can resume across them. The HTLCs in doubt stay in doubt.
     #[prost(bool, tag = "1")]
     pub gaps: bool,
+    /// Accept instead that the restore may lack idempotency keys of `Pay`, so that unknown keys can pay again.
+    #[prost(bool, tag = "2")]
+    pub lost_keys: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcceptRestorationResponse {
@@ -560,6 +563,14 @@ pub struct Invoice {
     /// Whether the payer is a client of the same cluster, and no front node carries the HTLC.
     #[prost(bool, tag = "26")]
     pub internal: bool,
+    /// As in `AddInvoiceRequest`.
+    #[prost(string, tag = "27")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "28")]
+    pub metadata: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// What a payer asked of a BOLT 12 offer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -576,7 +587,7 @@ pub struct OfferPayment {
     #[prost(string, tag = "4")]
     pub payer_note: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AddInvoiceRequest {
     #[prost(uint64, tag = "1")]
     pub amount_msat: u64,
@@ -602,6 +613,16 @@ pub struct AddInvoiceRequest {
     /// An on-chain address for payers who cannot pay over Lightning. The cluster does not monitor it for payments.
     #[prost(string, tag = "10")]
     pub fallback_address: ::prost::alloc::string::String,
+    /// Your own id, such as an order number, of at most 128 bytes. Several invoices can have the same one. The payer sees
+    /// neither this nor the metadata. A stateless invoice can have neither. Needs feature level 15.
+    #[prost(string, tag = "11")]
+    pub reference: ::prost::alloc::string::String,
+    /// At most 20 entries, whose keys and values have at most 1,000 bytes in all.
+    #[prost(map = "string, string", tag = "12")]
+    pub metadata: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(oneof = "add_invoice_request::What", tags = "2, 3")]
     pub what: ::core::option::Option<add_invoice_request::What>,
 }
@@ -670,6 +691,9 @@ pub struct ListInvoicesRequest {
     /// Return only invoices that were created at or after this time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "8")]
     pub from_ms: u64,
+    /// Return only the invoices with exactly this reference. They are found directly, without a scan.
+    #[prost(string, tag = "9")]
+    pub reference: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListInvoicesResponse {
@@ -2341,6 +2365,15 @@ pub struct Webhook {
     /// Present if retention removed invoice events before they were delivered.
     #[prost(message, optional, tag = "12")]
     pub missed: ::core::option::Option<MissedEvents>,
+    /// The types of events that the webhook receives. Empty if it receives all.
+    #[prost(string, repeated, tag = "13")]
+    pub event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A selection of event types, as in `AddWebhookRequest`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EventTypes {
+    #[prost(string, repeated, tag = "1")]
+    pub types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The first and the last sequence number of the events that a webhook may have missed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2410,6 +2443,10 @@ pub struct AddWebhookRequest {
     /// Whether the webhook also receives outgoing payments. Needs feature level 12.
     #[prost(bool, tag = "5")]
     pub payments: bool,
+    /// Send only events of these types, such as "invoice.settled" and "payment.failed". Empty selects all. A type of
+    /// outgoing payments implies `payments`. Needs feature level 15.
+    #[prost(string, repeated, tag = "6")]
+    pub event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AddWebhookResponse {
@@ -2443,6 +2480,9 @@ pub struct UpdateWebhookRequest {
     /// dead letters.
     #[prost(bool, optional, tag = "5")]
     pub payments: ::core::option::Option<bool>,
+    /// Replaces the selection. Events that are already being delivered are not affected.
+    #[prost(message, optional, tag = "6")]
+    pub event_types: ::core::option::Option<EventTypes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateWebhookResponse {
@@ -5834,6 +5874,33 @@ pub mod inspection_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PayRequest {
+    /// A BOLT 11 invoice, a BOLT 12 offer, a Lightning address, an LNURL-pay, a BIP 353 name, or a BIP 321 URI with one of them.
+    #[prost(string, tag = "1")]
+    pub destination: ::prost::alloc::string::String,
+    /// Required unless the destination has an amount, which it must then equal.
+    #[prost(uint64, tag = "2")]
+    pub amount_msat: u64,
+    /// Calls with the same key make only one payment. At most 64 bytes. Required unless the destination is a BOLT 11
+    /// invoice. The header `Idempotency-Key` sets it too. Needs feature level 15.
+    #[prost(string, tag = "3")]
+    pub idempotency_key: ::prost::alloc::string::String,
+    /// Defaults to the budget's limit, which it cannot exceed.
+    #[prost(uint64, optional, tag = "4")]
+    pub fee_limit_msat: ::core::option::Option<u64>,
+    /// How long the cluster tries routes. 0 means 60.
+    #[prost(uint32, tag = "5")]
+    pub timeout_seconds: u32,
+    /// As in `AddInvoiceRequest`. The payee sees neither.
+    #[prost(string, tag = "6")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "7")]
+    pub metadata: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetExclusiveRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -6012,6 +6079,17 @@ pub struct OutgoingPayment {
     /// Whether the payment is for one of the cluster's invoices, and takes no route.
     #[prost(bool, tag = "20")]
     pub internal: bool,
+    /// As in `PayRequest`. Empty after the retention period, like the next field.
+    #[prost(string, tag = "21")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "22")]
+    pub metadata: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Where `Pay` fetched the invoice: a Lightning address, a BIP 353 name, an LNURL's host, or an offer's id.
+    #[prost(string, tag = "23")]
+    pub recipient: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOutgoingPaymentsRequest {
@@ -6038,6 +6116,9 @@ pub struct ListOutgoingPaymentsRequest {
     /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes.
     #[prost(string, tag = "7")]
     pub search: ::prost::alloc::string::String,
+    /// Returns only the payments with exactly this reference. They are found directly, without a scan.
+    #[prost(string, tag = "8")]
+    pub reference: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOutgoingPaymentsResponse {
@@ -6184,8 +6265,8 @@ pub mod sending_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
-    /// An application's credential reads only its own payments, totals and budget.
+    /// `Pay` needs a macaroon with a budget. The other calls that change something require the budget admin macaroon, which only
+    /// `muxd bake-budget-admin` creates. An application's credential reads only its own payments, totals and budget.
     #[derive(Debug, Clone)]
     pub struct SendingServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6265,6 +6346,23 @@ pub mod sending_service_client {
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
+        }
+        /// Pays a destination, and returns the payment when it has ended, or when the timeout is over and it is still in flight.
+        /// Repeat the call with the same key after any error, and while the payment is in flight. Use a new key only after FAILED.
+        pub async fn pay(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OutgoingPayment>,
+            tonic::Status,
+        > {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.SendingService/Pay",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("mux.v1.SendingService", "Pay"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
         /// Returns the paying nodes, the budgets and the totals, from this replica's state. Needs no quorum.
         pub async fn get_sending_status(
@@ -6430,6 +6528,12 @@ pub mod sending_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with SendingServiceServer.
     #[async_trait]
     pub trait SendingService: std::marker::Send + std::marker::Sync + 'static {
+        /// Pays a destination, and returns the payment when it has ended, or when the timeout is over and it is still in flight.
+        /// Repeat the call with the same key after any error, and while the payment is in flight. Use a new key only after FAILED.
+        async fn pay(
+            &self,
+            request: tonic::Request<super::PayRequest>,
+        ) -> std::result::Result<tonic::Response<super::OutgoingPayment>, tonic::Status>;
         /// Returns the paying nodes, the budgets and the totals, from this replica's state. Needs no quorum.
         async fn get_sending_status(
             &self,
@@ -6493,8 +6597,8 @@ pub mod sending_service_server {
             tonic::Status,
         >;
     }
-    /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
-    /// An application's credential reads only its own payments, totals and budget.
+    /// `Pay` needs a macaroon with a budget. The other calls that change something require the budget admin macaroon, which only
+    /// `muxd bake-budget-admin` creates. An application's credential reads only its own payments, totals and budget.
     #[derive(Debug)]
     pub struct SendingServiceServer<T> {
         inner: Arc<T>,
@@ -6571,6 +6675,12 @@ pub mod sending_service_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
+                "/mux.v1.SendingService/Pay" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::pay(service, request))
+                }
                 "/mux.v1.SendingService/GetSendingStatus" => {
                     let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
@@ -10041,8 +10151,8 @@ pub struct ExportLedgerResponse {
     ///
     /// The columns are `description`, `time_utc`, `kind`, `application`, `front_node`, `received_msat`, `hint_fee_msat`,
     /// `sent_msat`, `routing_fee_msat`, `lost_msat`, `net_msat`, `payment_hash`, `front_node_key`, `htlc`, `offer_id`,
-    /// `quantity`, `payer_note`, `internal`, `on_chain`, `payee` and `preimage`. The last four are missing from an export
-    /// that starts while `GetStatement` is refused.
+    /// `quantity`, `payer_note`, `internal`, `on_chain`, `payee`, `preimage`, `lightning_address`, `reference` and `metadata`.
+    /// The last seven are missing from an export that starts while `GetStatement` is refused.
     /// `kind` is "received", "sent", "lost", "unexpected" or "gap". `front_node` is the alias, and the key is hexadecimal.
     #[prost(string, tag = "1")]
     pub text: ::prost::alloc::string::String,
@@ -11923,7 +12033,7 @@ pub mod recovery_service_server {
 /// A record must match every field that is set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SearchRequest {
-    /// A part of a description, or the start of a payment hash or payment request. A whole hash, preimage or payment
+    /// A part of a description, a reference or a metadata value, or the start of a payment hash or payment request. A whole hash, preimage or payment
     /// request identifies its record, so the amount and the period are then ignored.
     #[prost(string, tag = "1")]
     pub text: ::prost::alloc::string::String,

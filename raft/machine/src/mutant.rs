@@ -112,6 +112,7 @@ mutants! {
     SendRepeats "send-repeats" "A replica that finds no record of another replica's attempt sends its request again.",
     SendNeverExpires "send-never-expires" "A payment is sent with a macaroon that does not expire.",
     SendNotCancelable "send-not-cancelable" "A payment is sent without `cancelable`, so LND pays even after the request's deadline.",
+    SendIgnoresKey "send-ignores-key" "A payment starts although its idempotency key has already started one.",
     SendStartsAgain "send-starts-again" "A repeated proposal starts a payment again after it has failed.",
     SendTracksStale "send-tracks-stale" "A payment is reported as failed or unknown without a read barrier.",
     SendIgnoresReserved "send-ignores-reserved" "A budget does not count its payments in flight.",

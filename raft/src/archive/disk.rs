@@ -304,6 +304,14 @@ impl ArchiveLookup for DiskArchive {
         self.find_payment(tip, key, |one| one.hash == *hash && one.owner() == Some(owner))
     }
 
+    fn keyed_payment(
+        &self,
+        tip: &ArchiveTip,
+        id: &[u8; 32],
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.find_payment(tip, super::keys::keyed_payment_key(id), |one| one.has_key(id))
+    }
+
     fn payment_events(
         &self,
         first_record: u64,
@@ -471,6 +479,30 @@ impl Archive for DiskArchive {
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
         let index = (Scope::Application(owner), page.order, page.first..=page.last);
         self.numbered(|number| records.contains(&number), index, page.newest_first, page.limit)
+    }
+
+    fn with_key(
+        &self,
+        tip: &ArchiveTip,
+        key: PaymentHash,
+        limit: usize,
+    ) -> Result<Vec<ArchiveRecord>, ArchiveUnreadable> {
+        let digest = digest_of(&key);
+        let (mut found, lookup): (BTreeMap<_, _>, _) = {
+            let queue = self.queue()?;
+            let waiting = queue.waiting.with_key(tip, key).take(limit);
+            (waiting.map(|new| (new.number, new.record.clone())).collect(), queue.lookup_hash(&digest))
+        };
+        if let Some(lookup) = lookup {
+            found.extend(self.read(|reader| {
+                let numbers = reader.candidates(&lookup)?.into_iter().filter(|number| tip.contains(*number));
+                numbers
+                    .take(limit)
+                    .map(|number| Ok((number, reader.indexed(number)?.record)))
+                    .collect::<Result<Vec<_>, _>>()
+            })?);
+        }
+        Ok(found.into_values().rev().take(limit).collect())
     }
 
     fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {

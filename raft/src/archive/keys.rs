@@ -1,5 +1,5 @@
-use crate::machine::model::InvoiceState;
 use crate::machine::model::archive::ArchiveRecord;
+use crate::machine::model::{Annotation, InvoiceState};
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use sha2::{Digest as _, Sha256};
@@ -43,6 +43,25 @@ pub(super) fn scoped_payment_key(scope: Scope, hash: &PaymentHash) -> PaymentHas
     let Scope::Application(owner) = scope else { return payment_key(hash) };
     let hasher = Sha256::new_with_prefix(b"owned payment").chain_update(owner.get().to_be_bytes());
     PaymentHash(hasher.chain_update(hash.0).finalize().into())
+}
+
+/// Returns the key in the hash index of the payment that an idempotency key has started.
+pub(super) fn keyed_payment_key(id: &[u8; 32]) -> PaymentHash {
+    PaymentHash(Sha256::new_with_prefix(b"keyed payment").chain_update(id).finalize().into())
+}
+
+/// Returns the key in the hash index under which a scope finds its invoices and payments with this reference.
+pub(super) fn reference_key(scope: Scope, reference: &str) -> PaymentHash {
+    let owner = scope.application().map_or(0, ApplicationId::get);
+    let hasher = Sha256::new_with_prefix(b"reference").chain_update(owner.to_be_bytes());
+    PaymentHash(hasher.chain_update(reference).finalize().into())
+}
+
+/// Returns the keys of a record's reference, for the cluster and for its owner.
+fn reference_keys(annotation: Option<&Annotation>, owner: Option<ApplicationId>) -> Vec<PaymentHash> {
+    let Some(annotation) = annotation.filter(|one| !one.reference.is_empty()) else { return Vec::new() };
+    let scopes = [Scope::Cluster].into_iter().chain(owner.map(Scope::Application));
+    scopes.map(|scope| reference_key(scope, &annotation.reference)).collect()
 }
 
 /// Returns the key of a ledger page in the hash index.
@@ -108,11 +127,11 @@ fn payment_numbers(payment: &OutgoingPayment) -> Vec<(InvoiceOrder, u64)> {
     numbers.map(|number| (InvoiceOrder::Payments, number)).collect()
 }
 
-/// The additional keys of a record that an application owns.
+/// The additional keys of a record that has an owner, a reference or an idempotency key.
 #[derive(Debug, Default)]
 pub(super) struct OwnedKeys {
-    /// A payment's key in the hash index.
-    pub(super) hash: Option<PaymentHash>,
+    /// Its further keys in the hash index.
+    pub(super) hashes: Vec<PaymentHash>,
     pub(super) numbers: Vec<(ApplicationId, InvoiceOrder, u64)>,
 }
 
@@ -130,10 +149,18 @@ impl OwnedKeys {
             }
             ArchiveRecord::Events(_) | ArchiveRecord::Parts { .. } | ArchiveRecord::Ledger(_) => None,
         };
-        let Some((owner, hash, numbers)) = found else { return Self::default() };
-        Self {
-            hash: hash.map(|hash| scoped_payment_key(Scope::Application(owner), &hash)),
-            numbers: numbers.into_iter().map(|(order, value)| (owner, order, value)).collect(),
-        }
+        let mut hashes = match record {
+            ArchiveRecord::Invoice(one) => {
+                reference_keys(one.invoice.annotation.as_deref(), one.invoice.owner())
+            }
+            ArchiveRecord::Payment(one) | ArchiveRecord::RefusedPayment(one) => {
+                let key = one.details.key.map(|key| keyed_payment_key(&key.id));
+                reference_keys(one.annotation(), one.owner()).into_iter().chain(key).collect()
+            }
+            _ => Vec::new(),
+        };
+        let Some((owner, hash, numbers)) = found else { return Self { hashes, numbers: Vec::new() } };
+        hashes.extend(hash.map(|hash| scoped_payment_key(Scope::Application(owner), &hash)));
+        Self { hashes, numbers: numbers.into_iter().map(|(order, value)| (owner, order, value)).collect() }
     }
 }

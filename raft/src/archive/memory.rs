@@ -130,6 +130,15 @@ impl ArchiveLookup for MemoryArchive {
         Ok(self.inner.read().records.of_payment(tip, key).and_then(|new| payment_in(&new.record)))
     }
 
+    fn keyed_payment(
+        &self,
+        tip: &ArchiveTip,
+        id: &[u8; 32],
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        let key = super::keys::keyed_payment_key(id);
+        Ok(self.inner.read().records.of_payment(tip, key).and_then(|new| payment_in(&new.record)))
+    }
+
     fn payment_events(
         &self,
         first_record: u64,
@@ -260,6 +269,15 @@ impl Archive for MemoryArchive {
         } else {
             found.take(page.limit).collect()
         })
+    }
+
+    fn with_key(
+        &self,
+        tip: &ArchiveTip,
+        key: PaymentHash,
+        limit: usize,
+    ) -> Result<Vec<ArchiveRecord>, ArchiveUnreadable> {
+        Ok(self.inner.read().records.with_key(tip, key).take(limit).map(|new| new.record.clone()).collect())
     }
 
     fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {

@@ -39,6 +39,17 @@ impl StateCell {
         )
     }
 
+    /// Returns the payment that the idempotency key with this id has started. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn find_keyed_payment(&self, id: &[u8; 32]) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.find_with(
+            |state| state.sending.keyed_payment(id).cloned(),
+            |tip| self.archive().keyed_payment(tip, id),
+        )
+    }
+
     fn find_with(
         &self,
         in_memory: impl Fn(&State) -> Option<OutgoingPayment>,

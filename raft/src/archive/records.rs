@@ -42,7 +42,8 @@ impl RecordMap {
         let number = record.number;
         let keys = RecordKeys::of(&record.record);
         let owned = OwnedKeys::of(&record.record);
-        self.by_hash.extend(keys.hash.into_iter().chain(owned.hash).map(|hash| (hash, number)));
+        self.by_hash
+            .extend(keys.hash.into_iter().chain(owned.hashes.iter().copied()).map(|hash| (hash, number)));
         self.by_htlc.extend(keys.htlcs.iter().map(|key| (*key, number)));
         self.by_number.extend(number_keys(&keys, &owned).map(|key| (key, number)));
         self.by_event.extend(keys.first_event.map(|sequence| (sequence, number)));
@@ -54,7 +55,7 @@ impl RecordMap {
         let Some(record) = self.records.remove(&number) else { return };
         let keys = RecordKeys::of(&record.record);
         let owned = OwnedKeys::of(&record.record);
-        for hash in keys.hash.into_iter().chain(owned.hash) {
+        for hash in keys.hash.into_iter().chain(owned.hashes.iter().copied()) {
             self.by_hash.remove(&(hash, number));
         }
         for key in &keys.htlcs {
@@ -77,7 +78,8 @@ impl RecordMap {
 
     /// Returns the latest record of the invoice with this hash among the records `tip.first..tip.next`.
     pub(super) fn of_hash(&self, tip: &ArchiveTip, hash: &PaymentHash) -> Option<&Arc<NewRecord>> {
-        self.with_key(tip, *hash).find(|new| matches!(new.record, ArchiveRecord::Invoice(_)))
+        self.with_key(tip, *hash)
+            .find(|new| matches!(&new.record, ArchiveRecord::Invoice(one) if one.invoice.hash == *hash))
     }
 
     /// Returns the latest record of an outgoing payment with this key among the records `tip.first..tip.next`.
@@ -93,8 +95,12 @@ impl RecordMap {
     }
 
     /// Returns the records with this key in the hash index, newest first. They can be of any kind, because a client
-    /// can choose a payment's key as the hash of a hold invoice.
-    fn with_key(&self, tip: &ArchiveTip, key: PaymentHash) -> impl Iterator<Item = &Arc<NewRecord>> {
+    /// can choose any key as the hash of a hold invoice.
+    pub(super) fn with_key(
+        &self,
+        tip: &ArchiveTip,
+        key: PaymentHash,
+    ) -> impl Iterator<Item = &Arc<NewRecord>> {
         let found = self.by_hash.range((key, tip.first)..(key, tip.next.max(tip.first)));
         found.rev().filter_map(|(_, number)| self.records.get(number))
     }

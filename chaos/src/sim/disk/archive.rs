@@ -150,6 +150,14 @@ impl ArchiveLookup for SimArchive {
         self.content.owned_payment(tip, owner, hash)
     }
 
+    fn keyed_payment(
+        &self,
+        tip: &ArchiveTip,
+        id: &[u8; 32],
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.content.keyed_payment(tip, id)
+    }
+
     fn payment_events(
         &self,
         first_record: u64,
@@ -239,6 +247,15 @@ impl Archive for SimArchive {
         page: InvoicePage,
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
         self.content.owned(records, owner, page)
+    }
+
+    fn with_key(
+        &self,
+        tip: &ArchiveTip,
+        key: PaymentHash,
+        limit: usize,
+    ) -> Result<Vec<ArchiveRecord>, ArchiveUnreadable> {
+        self.content.with_key(tip, key, limit)
     }
 
     fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {

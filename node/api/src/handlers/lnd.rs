@@ -13,7 +13,6 @@
 
 mod add;
 mod balances;
-mod bech32;
 mod blocks;
 mod channel_events;
 mod channels;

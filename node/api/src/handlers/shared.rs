@@ -1,7 +1,7 @@
 //! What the APIs and the alarms share. It uses none of them.
 //!
 //! * `context` reads the state and submits commands. `error` and `view` convert the results.
-//! * `add_invoice`, `settle_invoice`, `hints`, `offers` and `events` are operations of several APIs.
+//! * `add_invoice`, `settle_invoice`, `hints`, `offers`, `payments` and `events` are operations of several APIs.
 //! * `replicas`, `relay` and `proxies` call the other replicas, the front nodes and their proxies.
 //! * `alarm_history`, `cluster_events` and `lnd_state` are the data that the layers above keep in the context.
 
@@ -22,6 +22,7 @@ pub(super) mod left_nodes;
 pub(super) mod lnd_state;
 pub(super) mod offers;
 pub(super) mod payment_events;
+pub(super) mod payments;
 pub(super) mod proxies;
 pub(super) mod relay;
 pub(super) mod replicas;

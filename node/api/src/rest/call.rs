@@ -3,6 +3,7 @@
 use super::read;
 use super::refusal::RestError;
 use axum::body::Body;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::stream;
 use http::header::{CONTENT_TYPE, TE};
@@ -14,7 +15,7 @@ use mux_raft::network::InboundConnectionInfo;
 use mux_raft::trace;
 use muxd_access::macaroon::CallerAddress;
 use prost::Message as _;
-use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage as _};
+use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage as _, Value};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tonic::codec::{DecodeBuf, Decoder, Streaming};
@@ -67,7 +68,7 @@ pub(super) async fn make(
                 })
             }
         };
-        read.map(|message| Frame::data(framed(&message))).map_err(|refusal| {
+        read.map(|message| Frame::data(framed(&with_hex_hashes(message)))).map_err(|refusal| {
             let status = Status::new(refusal.code, refusal.text.clone());
             // This future runs once, so the cell is still empty.
             let _ = noted.set(refusal);
@@ -112,6 +113,21 @@ fn request<B>(path: PathAndQuery, metadata: HeaderMap, body: B) -> http::Request
     request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
     request
+}
+
+/// The fields of 32 bytes that webhooks, exports and `muxcli` show in hexadecimal.
+const HASH_FIELDS: [&str; 6] = ["hash", "r_hash", "payment_hash", "set_id", "preimage", "description_hash"];
+
+/// Reads the hashes again that were given as 64 hexadecimal digits, which are also the base64 of 48 bytes.
+fn with_hex_hashes(mut message: DynamicMessage) -> DynamicMessage {
+    for name in HASH_FIELDS {
+        let text =
+            message.get_field_by_name(name).and_then(|value| Some(BASE64_STANDARD.encode(value.as_bytes()?)));
+        if let Some(hash) = text.filter(|text| text.len() == 64).and_then(|text| hex::decode(text).ok()) {
+            message.set_field_by_name(name, Value::Bytes(hash.into()));
+        }
+    }
+    message
 }
 
 /// Encodes a gRPC frame: the compression flag (zero), the length and the message.

@@ -296,6 +296,12 @@ pub enum RestoreCommand {
         /// Reconcile your applications first, for the periods that `muxcli status` lists.
         #[arg(long)]
         gaps: bool,
+        /// Accept instead that the restore may lack idempotency keys, so that `muxcli pay --key` and `Pay` work again.
+        ///
+        /// A repeated call whose key was lost then pays a second time. First compare your applications' pending payments
+        /// with `muxcli payment list`.
+        #[arg(long, conflicts_with = "gaps")]
+        lost_keys: bool,
     },
 }
 

@@ -284,9 +284,16 @@ pub(super) async fn accept_gaps(client: &Client, as_json: bool) -> Result<String
             "there is nothing to accept: this cluster does not come from a restore with gaps".into(),
         ));
     }
-    let request = client.request(AcceptRestorationRequest { gaps: true });
+    let request = client.request(AcceptRestorationRequest { gaps: true, lost_keys: false });
     let accepted =
         client.cluster().accept_restoration(request).await.map_err(Failure::of_write)?.into_inner().gaps;
     let text = format!("subscribers can now resume across these gaps:\n{}", gaps::to_text(&accepted));
     Ok(render(as_json, &value!({ "gaps": gaps::to_json(&accepted) }), &text))
+}
+
+/// Lets unknown idempotency keys pay again.
+pub(super) async fn accept_lost_keys(client: &Client, as_json: bool) -> Result<String, Failure> {
+    let request = client.request(AcceptRestorationRequest { gaps: false, lost_keys: true });
+    client.cluster().accept_restoration(request).await.map_err(Failure::of_write)?;
+    Ok(render(as_json, &value!({ "accepted": true }), "unknown idempotency keys can pay again\n"))
 }

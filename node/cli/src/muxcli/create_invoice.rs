@@ -76,6 +76,8 @@ fn add_request(terms: InvoiceTermsArgs) -> proto::AddInvoiceRequest {
             None => What::Description(terms.description.unwrap_or_default()),
         }),
         fallback_address: terms.fallback_address.unwrap_or_default(),
+        reference: terms.own.reference.unwrap_or_default(),
+        metadata: terms.own.metadata.into_iter().collect(),
         ..Default::default()
     }
 }

@@ -102,6 +102,7 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
             newest_first: !args.oldest_first,
             consistency: consistency(args.stale),
             application: args.app.clone().unwrap_or_default(),
+            reference: args.reference.clone().unwrap_or_default(),
             ..Default::default()
         };
         let page = client.call(CallEffect::Reads, request, InvoiceApi::list_invoices).await?;
@@ -209,6 +210,8 @@ fn to_text(invoice: &proto::Invoice) -> String {
         ("Application", invoice.application.clone()),
         ("Address", invoice.lightning_address.clone()),
         ("Description", invoice.description.clone()),
+        ("Reference", invoice.reference.clone()),
+        ("Metadata", super::annotation::metadata_text(&invoice.metadata)),
         ("Descr. hash", hex::encode(&invoice.description_hash)),
         ("Set", hex::encode(&invoice.set_id)),
         ("Preimage", hex::encode(&invoice.preimage)),
@@ -254,6 +257,8 @@ pub(super) fn to_json(invoice: &proto::Invoice) -> Value {
         "amount_received_msat": invoice.amount_received_msat,
         "payment_request": invoice.payment_request,
         "description": invoice.description,
+        "reference": invoice.reference,
+        "metadata": invoice.metadata,
         "description_hash": hex::encode(&invoice.description_hash),
         "created_at_ms": invoice.created_at_ms,
         "expires_at_ms": invoice.expires_at_ms,

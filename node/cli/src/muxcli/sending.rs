@@ -6,6 +6,7 @@ mod budget;
 mod confirm;
 mod events;
 mod history;
+mod keyed;
 mod outcome;
 mod pay;
 mod status;

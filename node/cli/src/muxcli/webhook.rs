@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::output::{json, print_secret, render, short, table, warn, yes};
 use clap::Subcommand;
 use mux_proto::mux::v1::{
-    AddWebhookRequest, Attempt, DeadLetter, DiscardDeadLettersRequest, GetWebhookSecretRequest,
+    AddWebhookRequest, Attempt, DeadLetter, DiscardDeadLettersRequest, EventTypes, GetWebhookSecretRequest,
     ListWebhooksRequest, MissedEvents, RedeliverEventRequest, RemoveWebhookRequest, TestWebhookRequest,
     UpdateWebhookRequest, Webhook,
 };
@@ -35,16 +35,19 @@ pub enum WebhookCommand {
         /// Also send the start and the end of each outgoing payment.
         #[arg(long)]
         payments: bool,
+        /// Send only events of these types, such as invoice.settled,payment.failed
+        #[arg(long, value_name = "TYPES", value_delimiter = ',')]
+        events: Vec<String>,
     },
     /// List the webhooks and their delivery progress.
     List,
-    /// Change the URL or the description of a webhook, or whether it receives outgoing payments.
+    /// Change the URL or the description of a webhook, or which events it receives.
     Change {
         /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
         /// New URL.
-        #[arg(long, required_unless_present_any = ["description", "payments"])]
+        #[arg(long, required_unless_present_any = ["description", "payments", "events"])]
         url: Option<String>,
         /// New description.
         #[arg(long, short)]
@@ -52,6 +55,9 @@ pub enum WebhookCommand {
         /// Whether to send outgoing payments from now on. "off" discards the undelivered ones.
         #[arg(long, value_name = "on|off", value_parser = switch)]
         payments: Option<bool>,
+        /// Send only events of these types from now on, or "all".
+        #[arg(long, value_name = "TYPES", value_delimiter = ',')]
+        events: Option<Vec<String>>,
     },
     /// Pause deliveries until the webhook is resumed. No events are lost, unless retention removes them.
     Pause {
@@ -124,10 +130,21 @@ pub(super) async fn run(
     as_json: bool,
 ) -> Result<String, Failure> {
     match command {
-        WebhookCommand::Add { url, description, app, payments } => {
+        WebhookCommand::Add { url, description, app, payments, events } => {
             let application = app.unwrap_or_default();
-            add(client, AddWebhookRequest { url, description, paused: false, application, payments }, as_json)
-                .await
+            add(
+                client,
+                AddWebhookRequest {
+                    url,
+                    description,
+                    paused: false,
+                    application,
+                    payments,
+                    event_types: events,
+                },
+                as_json,
+            )
+            .await
         }
         WebhookCommand::List => {
             let webhooks = list(client).await?;
@@ -139,8 +156,10 @@ pub(super) async fn run(
                 to_table(&webhooks)
             })
         }
-        WebhookCommand::Change { id, url, description, payments } => {
-            let request = UpdateWebhookRequest { id, url, description, paused: None, payments };
+        WebhookCommand::Change { id, url, description, payments, events } => {
+            let event_types =
+                events.map(|types| EventTypes { types: if types == ["all"] { Vec::new() } else { types } });
+            let request = UpdateWebhookRequest { id, url, description, paused: None, payments, event_types };
             update(client, request, "updated", as_json).await
         }
         WebhookCommand::Pause { id } => {
@@ -280,8 +299,12 @@ fn format_attempt(attempt: &Attempt, as_json: bool) -> Result<String, Failure> {
 
 fn to_table(webhooks: &[Webhook]) -> String {
     let mut header = vec!["ID", "STATE", "PENDING", "DEAD LETTERS", "URL", "DESCRIPTION"];
-    if webhooks.iter().any(|webhook| !webhook.application.is_empty() || webhook.payments.is_some()) {
+    let has_selection = webhooks.iter().any(|webhook| !webhook.event_types.is_empty());
+    if has_selection
+        || webhooks.iter().any(|webhook| !webhook.application.is_empty() || webhook.payments.is_some())
+    {
         header.extend(["APPLICATION", "PAYMENTS"]);
+        header.extend(has_selection.then_some("EVENTS"));
     }
     let rows = webhooks.iter().map(|webhook| {
         let dead_payments = webhook.payments.as_ref().map_or(0, |payments| payments.dead_letters_total);
@@ -294,6 +317,7 @@ fn to_table(webhooks: &[Webhook]) -> String {
             webhook.description.clone(),
             webhook.application.clone(),
             yes(webhook.payments.is_some()),
+            if webhook.event_types.is_empty() { "all".into() } else { webhook.event_types.join(",") },
         ];
         row[..header.len()].to_vec()
     });
@@ -315,6 +339,7 @@ fn to_json(webhook: &Webhook) -> Value {
         "id": webhook.id,
         "url": webhook.url,
         "description": webhook.description,
+        "event_types": webhook.event_types,
         "paused": webhook.paused,
         "created_at_ms": webhook.created_at_ms,
         "delivered_sequence": webhook.delivered_sequence,

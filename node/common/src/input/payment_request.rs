@@ -99,7 +99,7 @@ pub fn without_prefix(text: &str) -> &str {
 }
 
 /// Strips whitespace, surrounding punctuation and a URI wrapper.
-fn bare(text: &str) -> String {
+pub(super) fn bare(text: &str) -> String {
     let around = |c: char| matches!(c, '"' | '\'' | '`' | '<' | '>' | '(' | ')' | '.' | ',' | ';');
     let text: String = text.chars().filter(|c| !c.is_whitespace() && !is_invisible(*c)).collect();
     let text = text.trim_matches(around);

@@ -112,7 +112,8 @@ fn value_of(field: &FieldDescriptor, text: &str, base: IntegerBase) -> anyhow::R
         },
         Kind::String => Ok(Value::String(text.to_owned())),
         Kind::Bytes => {
-            let bytes = STANDARD.decode(text).or_else(|_| URL_SAFE.decode(text));
+            // An unescaped `+` in a query arrives as a space.
+            let bytes = STANDARD.decode(text.replace(' ', "+")).or_else(|_| URL_SAFE.decode(text));
             bytes.map(|bytes| Value::Bytes(bytes.into())).context("illegal base64 data")
         }
         Kind::Enum(kind) => {

@@ -4,7 +4,7 @@ import { ApiError, CODE, consistency, get, may, now, post } from "../api.js";
 import { h } from "../dom.js";
 import { base64, channel, count, duration, hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { amount, badge, button, card, copyButton, empty, foreign, loaded, table } from "../parts.js";
+import { amount, annotationFacts, badge, button, card, copyButton, empty, foreign, loaded, table } from "../parts.js";
 import { openCancelDialog, openSettleDialog } from "./invoice-dialogs.js";
 import { amountOf, stateBadge } from "./invoices.js";
 import { offerLink } from "./offers.js";
@@ -149,6 +149,7 @@ function terms(invoice) {
   const facts = [
     ["Application", invoice.application && foreign(invoice.application)],
     ["Description", invoice.description && foreign(invoice.description)],
+    ...annotationFacts(invoice),
     ["Description hash", invoice.description_hash && h("code", {}, hex(invoice.description_hash))],
     ["Lightning address", invoice.lightning_address && foreign(invoice.lightning_address)],
     ["Offer", offer && offerLink(offer.offer_id)],

@@ -4,7 +4,7 @@ import { ApiError, CODE, get } from "../api.js";
 import { h } from "../dom.js";
 import { base64, hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { amount, badge, card, empty, foreign, loaded } from "../parts.js";
+import { amount, annotationFacts, badge, card, empty, foreign, loaded } from "../parts.js";
 import { DOUBT_REMEDY, paymentBadge } from "./payment-list.js";
 
 /** @import { Message } from "../api.js" */
@@ -80,6 +80,8 @@ function terms(payment) {
     ["Destination", code(hex(payment.destination ?? ""))],
     ["Application", payment.application && foreign(payment.application)],
     ["Description", payment.description && foreign(payment.description)],
+    ["Recipient", payment.recipient && foreign(payment.recipient)],
+    ...annotationFacts(payment),
     ["Routing fee", payment.state === "OUTGOING_PAYMENT_STATE_SUCCEEDED" && amount(sat(payment.fee_msat))],
     ["Fee limit", amount(sat(payment.fee_limit_msat))],
     ["Budget", payment.root_key_id === "0" ? "None: found after a restore" : foreign(payment.budget_name)],

@@ -187,6 +187,7 @@ mod tests {
         let (secret, hash) = keys().secrets().issue_labelled(&terms, label, &mut rand::rng()).unwrap();
         Invoice {
             offer_payment: None,
+            annotation: None,
             hash,
             secret,
             terms,

@@ -108,18 +108,19 @@ impl Sender {
         {
             return Ok(Started::Declined(why));
         }
-        let Order { root_key, payment_request, amount_msat, timeout_ms, options, .. } = order;
+        let Order { root_key, payment_request, amount_msat, timeout_ms, options, details, .. } = order;
         // The claim has the custom records.
         let options = SendPaymentRequest { dest: options.dest, ..Default::default() }.encode_to_vec();
         let (id, order) = (self.new_tag(), PaymentOrder { payment_request, options });
         let payment =
             NewPayment { hash, id, root_key, order, amount_msat, fee_limit_msat: Msat::ZERO, timeout_ms };
         let attempt = Ok(AttemptRequest::tracking(NodePubkey::INTERNAL, id));
-        let start = SendingCommand::Start { payment, follows: view.follows, attempt };
+        let start =
+            self.start_command(SendingCommand::Start { payment, follows: view.follows, attempt }, details);
         let (this, (reply, replied)) = (Arc::clone(self), oneshot::channel());
         // As for a routed payment, a call that has ended must not pay any more: see `start`.
         task::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(async move {
-            let committed = this.commit(start, deadline).await;
+            let committed = this.propose(start, deadline).await;
             let open =
                 this.read(|state| state.sending.internal_payment(&hash).filter(|one| one.id == id).cloned());
             let is_in_time = committed.is_ok() && open.is_some() && Instant::now() < deadline;

@@ -81,6 +81,7 @@ pub fn payment_for(payment: &OutgoingPayment, scope: Scope) -> Cow<'_, OutgoingP
     let mut shown = OutgoingPayment { partial_msat: None, ..payment.clone() };
     if !scope.includes(payment.owner()) {
         shown.order = PaymentOrder { payment_request: String::new(), options: Vec::new() };
+        shown.details = Default::default();
         (shown.amount_msat, shown.fee_limit_msat, shown.attempts) = (Msat::ZERO, Msat::ZERO, Vec::new());
     }
     match shown.end.as_mut().map(|end| &mut end.outcome) {

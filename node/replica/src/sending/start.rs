@@ -17,8 +17,9 @@ use super::{SendError, Sender, not_reconciled};
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::floor;
+use mux_raft::machine::Command;
 use mux_raft::machine::books::disk_space::NewWork;
-use mux_raft::machine::model::FrontNodeMode;
+use mux_raft::machine::model::{FrontNodeMode, PayDetails};
 use mux_raft::machine::receiving::internal::InvoiceClaim;
 use mux_raft::machine::sending::{
     AttemptRequest, AttemptTag, Failure, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder,
@@ -60,6 +61,8 @@ pub struct Order {
     pub refusal: Option<&'static str>,
     /// Set if the invoice is the cluster's own, and the request allows it to be paid without a route.
     pub claim: Option<InvoiceClaim>,
+    /// What a call of `Pay` adds. If its key has started a payment, nothing is started, whatever the result says.
+    pub details: PayDetails,
 }
 
 /// The result of a request to pay.
@@ -169,15 +172,28 @@ impl Sender {
         if let Some(why) = self.why_declined(&order, attempt.as_ref().err(), take_record) {
             return Ok(Started::Declined(why));
         }
-        let Order { root_key, payment_request, amount_msat, fee_limit_msat, timeout_ms, options, .. } = order;
+        let Order {
+            root_key,
+            payment_request,
+            amount_msat,
+            fee_limit_msat,
+            timeout_ms,
+            options,
+            details,
+            ..
+        } = order;
         let order = PaymentOrder { payment_request, options: options.encode_to_vec() };
         let payment = NewPayment { hash, id, root_key, order, amount_msat, fee_limit_msat, timeout_ms };
-        let command = SendingCommand::Start { payment, follows, attempt };
+        let command = self.start_command(SendingCommand::Start { payment, follows, attempt }, details);
         // The task outlives a cancelled call, so that it can fail a payment that was committed anyway.
         let (reply, replied) = oneshot::channel();
         let task = Arc::clone(self).commit_and_send(command, (scope, hash, id), deadline, reply, permit);
         task::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
         replied.await.unwrap_or_else(|_| Err(SendError::Unknown("this replica is shutting down".into())))
+    }
+
+    pub(super) fn start_command(&self, start: SendingCommand, details: PayDetails) -> Command {
+        self.read(|state| state.sending_command(start)).extended(|extension| extension.pay_details = details)
     }
 
     /// Waits until a call may ask the front nodes, or returns why it is declined without asking them.
@@ -242,13 +258,13 @@ impl Sender {
 
     async fn commit_and_send(
         self: Arc<Self>,
-        command: SendingCommand,
+        command: Command,
         (scope, hash, id): (Scope, PaymentHash, AttemptTag),
         deadline: Instant,
         reply: oneshot::Sender<Result<Started, SendError>>,
         permit: SendPermit,
     ) {
-        let committed = self.commit(command, deadline).await;
+        let committed = self.propose(command, deadline).await;
         let open = self.open_payment(&hash, id);
         let request = open.as_ref().and_then(|payment| Some(payment.open_attempt()?.request));
         let is_in_time = committed.is_ok() && Instant::now() < deadline;
@@ -315,7 +331,6 @@ impl Sender {
 mod tests {
     use super::*;
     use mux_raft::local::{LocalConsensus, SimulatedOutcome};
-    use mux_raft::machine::Command;
     use mux_raft::machine::model::FrontNodePolicy;
     use mux_raft::machine::sending::BudgetLimits;
 
@@ -336,7 +351,7 @@ mod tests {
         let sender = Sender::new(Arc::clone(&log) as _, Default::default(), Default::default());
         let ((reply, replied), permit) = (oneshot::channel(), sender.permits.take().unwrap());
         let call = Arc::clone(&sender).commit_and_send(
-            budget,
+            Command::Sending(Box::new(budget)),
             (Scope::Cluster, hash, id),
             Instant::now() + START_WITHIN,
             reply,

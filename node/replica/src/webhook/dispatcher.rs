@@ -205,7 +205,7 @@ impl Dispatcher {
         let Some(after) = route.deliveries.wants() else { return false };
         let Self { consensus, blocking, addresses, .. } = self;
         let reader = FeedReader { scope: route.scope, consensus, blocking, addresses };
-        let batch = match reader.read(topic, after).await {
+        let batch = match reader.read(Feed { webhook, topic }, after).await {
             Ok(batch) => batch,
             Err(why) => {
                 let why = format!("{why:#}");

@@ -9,9 +9,10 @@ use mux_raft::archive::ScopedCell;
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::model::Event;
 use mux_raft::machine::{ArchiveUnreadable, Command, DeadLetter, DeliveryCursor, State};
-use mux_raft::types::{LogTimeMs, PaymentHash, Scope};
-use std::collections::VecDeque;
+use mux_raft::types::{ApplicationId, LogTimeMs, PaymentHash, Scope};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Number of events per read. The state machine cannot apply entries during a read.
@@ -84,79 +85,117 @@ pub(super) struct Batch {
 }
 
 /// Reads the events that are in the scope of a webhook's owner.
-pub(super) struct FeedReader<'a> {
-    pub(super) scope: Scope,
-    pub(super) consensus: &'a Arc<dyn Consensus>,
-    pub(super) blocking: &'a BlockingRunner,
-    pub(super) addresses: &'a AddressDirectory,
+pub struct FeedReader<'a> {
+    pub scope: Scope,
+    pub consensus: &'a Arc<dyn Consensus>,
+    pub blocking: &'a BlockingRunner,
+    pub addresses: &'a AddressDirectory,
+}
+
+/// The types of events to read, or `None` for all.
+type Selection<'a> = Option<&'a BTreeSet<String>>;
+
+fn name_of(state: &State, owner: Option<ApplicationId>) -> Option<String> {
+    let (id, all) = (owner?, state.applications.all_applications());
+    Some(all.get(&id).map_or_else(|| id.to_string(), |application| application.name.clone()))
 }
 
 impl FeedReader<'_> {
-    pub(super) async fn read(&self, topic: Topic, after: u64) -> anyhow::Result<Batch> {
-        match topic {
-            Topic::Invoices => self.invoices(after).await,
-            Topic::Payments => self.payments(after).await,
+    /// Reads the next events of the types that the webhook has selected.
+    pub(super) async fn read(&self, feed: Feed, after: u64) -> anyhow::Result<Batch> {
+        let types =
+            self.consensus.state().read(|state| state.applications.event_types(feed.webhook).cloned());
+        match feed.topic {
+            Topic::Invoices => self.invoices(after, BATCH, types.as_ref()).await,
+            Topic::Payments => self.payments(after, BATCH, types.as_ref()).await,
         }
     }
 
-    async fn invoices(&self, after: u64) -> anyhow::Result<Batch> {
-        let recent = self.consensus.state().scoped(self.scope).recent_event_page(after, BATCH);
+    /// Returns the message of one event, unless the event is not kept or webhooks do not receive its kind.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub async fn message(&self, sequence: u64, is_payment: bool) -> anyhow::Result<Option<Message>> {
+        let after = sequence.saturating_sub(1);
+        let mut batch = if is_payment {
+            self.payments(after, 1, None).await?
+        } else {
+            self.invoices(after, 1, None).await?
+        };
+        Ok(batch.notifications.pop().filter(|one| one.sequence == sequence).map(|one| one.message))
+    }
+
+    async fn invoices(&self, after: u64, limit: usize, types: Selection<'_>) -> anyhow::Result<Batch> {
+        let recent = self.consensus.state().scoped(self.scope).recent_event_page(after, limit);
         let page = match recent {
             Some(page) => page,
-            None => self.look_up(move |cell| cell.event_page(after, BATCH)).await?,
+            None => self.look_up(move |cell| cell.event_page(after, limit)).await?,
         };
-        let addresses =
-            self.addresses.current().of_events(page.events.iter(), self.consensus, self.blocking).await?;
-        let offers = paid_offers::of_events(&page.events, self.scope, self.consensus, self.blocking).await?;
-        let internal =
-            paid_offers::settled_internally(&page.events, self.scope, self.consensus, self.blocking).await?;
-        let notification = |mut change: Change| {
+        let is_selected = |change: Change| types.is_none_or(|types| types.contains(&change.event_type()));
+        let events: Vec<_> = page
+            .events
+            .iter()
+            .filter(|event| Change::of(event, &BTreeMap::new()).is_some_and(is_selected))
+            .collect();
+        let (known, Self { scope, consensus, blocking, .. }) = (self.addresses.current(), *self);
+        let addresses = known.of_events(events.iter().copied(), consensus, blocking).await?;
+        let invoices =
+            paid_offers::details(events.iter().copied(), scope, consensus, blocking, |one| Some(one.clone()))
+                .await?;
+        let calendar = consensus.state().read(|state| state.cluster.calendar().clone());
+        let notification = |event: &Event| {
+            let mut change = Change::of(&calendar.dated_event(event), &addresses)?;
             let Change { sequence, time_ms, hash, .. } = change;
+            // A later invoice can have the same hash.
+            let invoice = invoices.get(&hash).filter(|invoice| invoice.created_at_ms <= event.time_ms);
+            let owner = scope.application().or_else(|| invoice?.owner());
+            let (original, application) = consensus
+                .state()
+                .read(|state| (state.restore.original_event(sequence), name_of(state, owner)));
             // A payment from a late journal keeps the id with which an earlier cluster may have delivered it.
-            (change.sequence, change.time_ms) = self.consensus.state().read(|state| {
-                let original = state.restore.original_event(sequence);
-                original.map_or((sequence, time_ms), |(sequence, time_ms)| {
-                    (sequence, state.cluster.calendar().date(time_ms))
-                })
-            });
-            let is_internal = change.state.is_decided() && internal.contains(&hash);
-            Notification {
+            (change.sequence, change.time_ms) = original
+                .map_or((sequence, time_ms), |(sequence, time_ms)| (sequence, calendar.date(time_ms)));
+            let found = invoice.map(|invoice| (invoice, known.read(invoice).1));
+            Some(Notification {
                 sequence,
                 time_ms,
                 hash,
-                message: Message::with_details(&change, offers.get(&hash), is_internal),
-            }
+                message: Message::of(&change, found, application.as_deref()),
+            })
         };
-        let calendar = self.consensus.state().read(|state| state.cluster.calendar().clone());
-        let changes =
-            page.events.iter().filter_map(|event| Change::of(&calendar.dated_event(event), &addresses));
         let first =
             page.events.first().map_or_else(|| page.reached.saturating_add(1), |event| event.sequence);
         Ok(Batch {
-            notifications: changes.map(notification).collect(),
+            notifications: events.into_iter().filter_map(notification).collect(),
             reached: page.reached,
             has_more: page.is_full,
             pruned_before: page.follows_pruning.then_some(first),
         })
     }
 
-    async fn payments(&self, after: u64) -> anyhow::Result<Batch> {
+    async fn payments(&self, after: u64, limit: usize, types: Selection<'_>) -> anyhow::Result<Batch> {
         let latest = self.consensus.state().read(State::payment_sequence);
         if latest <= after {
             return Ok(Batch { reached: after, ..Batch::default() });
         }
         let numbers = after.saturating_add(1)..=latest;
-        let events = self.look_up(move |cell| cell.payment_events(numbers, false, BATCH)).await?;
+        let events = self.look_up(move |cell| cell.payment_events(numbers, false, limit)).await?;
         let reached = events.last().map_or(latest, |(sequence, _)| *sequence);
         let calendar = self.consensus.state().read(|state| state.cluster.calendar().clone());
         let notifications = events.into_iter().map(|(sequence, payment)| Notification {
             sequence,
             time_ms: calendar.date(payment_event_time(sequence, &payment)),
             hash: payment.hash,
-            message: Message::of_payment(sequence, &calendar.dated_payment(&payment)),
+            message: Message::of_payment(
+                sequence,
+                &calendar.dated_payment(&payment),
+                self.consensus.state().read(|state| name_of(state, payment.owner())).as_deref(),
+            ),
         });
+        let is_selected =
+            |one: &Notification| types.is_none_or(|types| types.contains(&one.message.event_type));
         Ok(Batch {
-            notifications: notifications.collect(),
+            notifications: notifications.filter(is_selected).collect(),
             reached,
             has_more: reached < latest,
             pruned_before: None,

@@ -2,14 +2,27 @@
 //! them.
 
 use crate::paid_offers;
-use crate::payout_causes::{payee, remedy};
-use mux_raft::machine::applications::offers::OfferPayment;
-use mux_raft::machine::model::{Event, EventKind, InvoiceState};
+use crate::payout_causes::{description, payee, remedy};
+use mux_raft::machine::model::{Annotation, Event, EventKind, Invoice, InvoiceState};
 use mux_raft::machine::sending::{Outcome, OutgoingPayment, PaymentEnd};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, SetId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use time::UtcDateTime;
+
+/// The types of events that a webhook can select.
+pub const EVENT_TYPES: [&str; 10] = [
+    "invoice.open",
+    "invoice.accepted",
+    "invoice.settling",
+    "invoice.settled",
+    "invoice.partial",
+    "invoice.canceled",
+    "invoice.expired",
+    "payment.in_flight",
+    "payment.succeeded",
+    "payment.failed",
+];
 
 /// A change of an invoice's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,16 +66,22 @@ impl Change {
         let lightning_address = addresses.get(&hash).cloned();
         Some(Self { sequence, time_ms, hash, state, amount_msat, set_id, lightning_address })
     }
+
+    pub(super) fn event_type(&self) -> String {
+        format!("invoice.{}", state_name(self.state).to_ascii_lowercase())
+    }
 }
 
 /// A message body with its id. Both are identical for every attempt from any replica, as long as the configuration does
-/// not change.
+/// not change and retention has not removed the invoice or the payment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The `webhook-id` header, which receivers use to detect duplicates.
     pub id: String,
     /// The JSON body.
     pub body: Vec<u8>,
+    /// The `type` in the body.
+    pub(super) event_type: String,
 }
 
 #[derive(Serialize)]
@@ -72,14 +91,43 @@ struct Body<Data> {
     data: Data,
 }
 
+/// What the application knows an invoice or a payment by.
 #[derive(Serialize)]
-struct InvoiceData {
+struct Purpose<'a> {
+    application: Option<&'a str>,
+    description: Option<String>,
+    reference: Option<String>,
+    metadata: BTreeMap<String, String>,
+}
+
+impl<'a> Purpose<'a> {
+    fn new(
+        application: Option<&'a str>,
+        description: Option<String>,
+        annotation: Option<&Annotation>,
+    ) -> Self {
+        let Annotation { reference, metadata } = annotation.cloned().unwrap_or_default();
+        let given = |text: &String| !text.is_empty();
+        Self {
+            application,
+            description: description.filter(given),
+            reference: Some(reference).filter(given),
+            metadata,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct InvoiceData<'a> {
     sequence: u64,
     payment_hash: String,
     state: String,
     amount_msat: Option<u64>,
     set_id: Option<String>,
     lightning_address: Option<String>,
+    requested_msat: Option<u64>,
+    #[serde(flatten)]
+    purpose: Purpose<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     offer: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -95,6 +143,9 @@ struct PaymentData<'a> {
     amount_msat: u64,
     fee_msat: Option<u64>,
     failure: Option<&'a str>,
+    recipient: Option<String>,
+    #[serde(flatten)]
+    purpose: Purpose<'a>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     internal: bool,
     #[serde(flatten)]
@@ -125,14 +176,10 @@ pub(super) fn payment_event_time(sequence: u64, payment: &OutgoingPayment) -> Lo
 }
 
 impl Message {
-    /// Builds the message for a state change of an invoice that may be for a BOLT 12 offer.
-    #[must_use]
-    pub fn of(change: &Change, offer: Option<&OfferPayment>) -> Self {
-        Self::with_details(change, offer, false)
-    }
-
-    pub(super) fn with_details(change: &Change, offer: Option<&OfferPayment>, internal: bool) -> Self {
-        let state = state_name(change.state);
+    /// Builds the message for a state change. The invoice comes with its description, unless it is no longer stored.
+    pub(super) fn of(change: &Change, found: Option<(&Invoice, &str)>, application: Option<&str>) -> Self {
+        let (state, (invoice, description)) = (state_name(change.state), found.unzip());
+        let annotation = invoice.and_then(|invoice| invoice.annotation.as_deref());
         let data = InvoiceData {
             sequence: change.sequence,
             payment_hash: hex::encode(change.hash.0),
@@ -140,17 +187,18 @@ impl Message {
             amount_msat: change.amount_msat.map(|amount| amount.0),
             set_id: change.set_id.map(|id| hex::encode(id.0)),
             lightning_address: change.lightning_address.clone(),
-            offer: offer.map(paid_offers::to_json),
-            internal,
+            requested_msat: invoice.map(|invoice| invoice.terms.amount_msat.0),
+            purpose: Purpose::new(application, description.map(str::to_owned), annotation),
+            offer: invoice.and_then(|invoice| invoice.offer_payment.as_deref()).map(paid_offers::to_json),
+            internal: change.state.is_decided() && invoice.is_some_and(Invoice::is_paid_internally),
         };
         // The id includes the time, because a restore by version 0.7.0 or earlier reused sequence numbers.
         let id = format!("evt_{}_{}", change.sequence, change.time_ms);
-        Self::new(id, format!("invoice.{}", state.to_ascii_lowercase()), change.time_ms, data)
+        Self::new(id, change.event_type(), change.time_ms, data)
     }
 
     /// Builds the message for the start or the end of an outgoing payment, whichever has this sequence number.
-    #[must_use]
-    pub fn of_payment(sequence: u64, payment: &OutgoingPayment) -> Self {
+    pub(super) fn of_payment(sequence: u64, payment: &OutgoingPayment, application: Option<&str>) -> Self {
         let (state, fee_msat, failure) = match end_at(sequence, payment).map(|end| &end.outcome) {
             None => ("IN_FLIGHT", None, None),
             // Another client of the front node has paid that fee.
@@ -176,6 +224,8 @@ impl Message {
             amount_msat: payment.amount_msat.0,
             fee_msat,
             failure,
+            recipient: payment.details.recipient.as_ref().map(ToString::to_string),
+            purpose: Purpose::new(application, description(payment), payment.annotation()),
             internal: payment.is_internal(),
             explanation,
         };
@@ -206,8 +256,12 @@ impl Message {
     }
 
     fn new(id: String, r#type: String, time_ms: u64, data: impl Serialize) -> Self {
-        let body = Body { r#type, timestamp: rfc3339(time_ms), data };
-        Self { id, body: serde_json::to_vec(&body).expect("serializing a webhook should not fail") }
+        let body = Body { r#type: r#type.clone(), timestamp: rfc3339(time_ms), data };
+        Self {
+            id,
+            event_type: r#type,
+            body: serde_json::to_vec(&body).expect("serializing a webhook should not fail"),
+        }
     }
 }
 
@@ -247,7 +301,7 @@ mod tests {
     #[test]
     fn the_message_body_has_the_format_that_the_manual_documents() {
         let settled = event(EventKind::Settled { received_msat: Msat(5_000) }, InvoiceState::Settled);
-        let message = Message::of(&Change::of(&settled, &BTreeMap::new()).unwrap(), None);
+        let message = Message::of(&Change::of(&settled, &BTreeMap::new()).unwrap(), None, Some("shop"));
         assert_eq!(message.id, "evt_7_1700000000042");
         let hash = "ab".repeat(32);
         assert_eq!(
@@ -255,7 +309,8 @@ mod tests {
             format!(
                 "{{\"type\":\"invoice.settled\",\"timestamp\":\"2023-11-14T22:13:20.042Z\",\"data\":{{\"sequence\":7,\
                  \"payment_hash\":\"{hash}\",\"state\":\"SETTLED\",\"amount_msat\":5000,\"set_id\":null,\
-                 \"lightning_address\":null}}}}"
+                 \"lightning_address\":null,\"requested_msat\":null,\"application\":\"shop\",\"description\":null,\
+                 \"reference\":null,\"metadata\":{{}}}}}}"
             )
         );
     }
@@ -264,6 +319,7 @@ mod tests {
     fn the_start_message_of_an_outgoing_payment_is_unchanged_after_the_payment_succeeds() {
         let started = OutgoingPayment {
             partial_msat: None,
+            details: Default::default(),
             hash: PaymentHash([0xab; 32]),
             id: AttemptTag([1; 16]),
             index: 7,
@@ -285,9 +341,9 @@ mod tests {
             outcome: Outcome::Succeeded(success),
         };
         let paid = OutgoingPayment { end: Some(end), ..started.clone() };
-        assert_eq!(Message::of_payment(7, &paid), Message::of_payment(7, &started));
+        assert_eq!(Message::of_payment(7, &paid, None), Message::of_payment(7, &started, None));
 
-        let message = Message::of_payment(9, &paid);
+        let message = Message::of_payment(9, &paid, None);
         assert_eq!(message.id, "pay_9_2000");
         let expected = serde_json::json!({
             "type": "payment.succeeded",
@@ -300,6 +356,11 @@ mod tests {
                 "amount_msat": 5_000,
                 "fee_msat": 12,
                 "failure": null,
+                "recipient": null,
+                "application": null,
+                "description": null,
+                "reference": null,
+                "metadata": {},
             },
         });
         assert_eq!(serde_json::from_slice::<serde_json::Value>(&message.body).unwrap(), expected);
@@ -309,7 +370,8 @@ mod tests {
             panic!()
         };
         success.is_foreign = true;
-        let body: serde_json::Value = serde_json::from_slice(&Message::of_payment(9, &foreign).body).unwrap();
+        let body: serde_json::Value =
+            serde_json::from_slice(&Message::of_payment(9, &foreign, None).body).unwrap();
         assert_eq!(body["data"]["fee_msat"], 0, "another client of the node has paid the fee");
     }
 

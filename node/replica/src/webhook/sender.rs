@@ -12,6 +12,7 @@ use crate::egress_proxy::EgressProxy;
 use crate::http_client::{ByteStream, HttpClient, cause, http_client};
 use crate::ip_network::Network;
 use crate::joined::reference::digest;
+use anyhow::anyhow;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
@@ -251,6 +252,21 @@ impl Sender {
             }
         }
         send_request(&idle.renew(self), request()?, time_s).await.map_err(unanswered)?
+    }
+
+    /// Makes a GET request to a stranger's URL by the same rules, and returns the response with its whole body.
+    ///
+    /// # Errors
+    /// Fails if the destination is not allowed or not reachable, or if the body exceeds `bytes_max`.
+    pub async fn get(&self, target: &Target, bytes_max: usize) -> anyhow::Result<Response<Bytes>> {
+        let request = Request::get(target.url()).header(HOST, &target.authority).header(USER_AGENT, "muxd");
+        let client = ConnectionPool::default().renew(self);
+        let answer =
+            client.request(request.body(Full::default())?).await.map_err(|error| anyhow!(cause(&error)))?;
+        let (head, body) = answer.into_parts();
+        let body = Limited::new(body, bytes_max).collect().await;
+        let body = body.map_err(|_| anyhow!("the response is incomplete, or exceeds {bytes_max} bytes"))?;
+        Ok(Response::from_parts(head, body.to_bytes()))
     }
 
     async fn connect_in_time(self: Arc<Self>, uri: Uri) -> io::Result<Box<dyn ByteStream>> {

@@ -75,6 +75,15 @@ impl Target {
         Ok(Self { url: uri.to_string(), is_encrypted, host, port, authority: authority.to_string() })
     }
 
+    /// Returns the target of a redirect, which is a whole URL or an absolute path.
+    #[must_use]
+    pub fn follow(&self, location: &str) -> Option<Self> {
+        let scheme = if self.is_encrypted { "https" } else { "http" };
+        let origin =
+            if location.starts_with('/') { format!("{scheme}://{}", self.authority) } else { String::new() };
+        Self::parse(&(origin + location)).ok()
+    }
+
     /// Returns the normalized URL, as it is stored.
     #[must_use]
     pub fn url(&self) -> &str {

@@ -127,6 +127,7 @@ impl JournalSources<'_> {
         if !incomplete.is_empty() {
             state.forget_settle_requests();
         }
+        state.restore.may_lack_keys |= !incomplete.is_empty() || fences.has_later_generation;
         books.may_lack_internal &= !incomplete.is_empty();
         // Sending must then not resume by itself, because an internal payment may be unknown.
         complete_payers.retain(|_| !books.may_lack_internal);

@@ -48,7 +48,7 @@ use ownership::Ownership;
 use requests::Requests;
 use shares::Shares;
 use spent_tokens::SpentTokens;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use webhooks::WebhookRegistry;
 
 /// The maximum length of the name of an application, a root key or a Lightning address.
@@ -66,6 +66,8 @@ pub struct Applications {
     pub(crate) webhooks: WebhookRegistry,
     pub(crate) webhook_owners: BTreeMap<u64, ApplicationId>,
     pub(crate) payment_deliveries: BTreeMap<u64, PaymentDeliveries>,
+    /// The types of events that a webhook receives, unless it receives all.
+    pub(crate) event_types: BTreeMap<u64, BTreeSet<String>>,
     /// By webhook, and by whether the events are those of outgoing payments.
     pub(crate) missed_events: BTreeMap<(u64, bool), MissedEvents>,
     pub(crate) ownership: Ownership,

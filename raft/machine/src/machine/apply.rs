@@ -18,6 +18,7 @@ use super::model::archive::{ArchiveLookup, ArchiveUnreadable, roll};
 use super::model::reply::{ApplyOutcome, Reason, Rejection, Reply, invalid};
 use super::model::{Event, GAP_GRACE_MS, GAP_MS, LogPosition, OfferPayment, Step};
 use super::receiving::{FINALS_PER_ENTRY_MAX, HTLCS_PER_ENTRY_MAX};
+use super::sending::SendingCommand;
 use super::spanning::archive_reads::recall;
 use super::spanning::squatters::check_caller;
 use super::state::State;
@@ -95,7 +96,11 @@ impl State {
         self.check_applicable(at, entry)?;
         let mut step = Step::default();
         if let Some(envelope) = entry {
+            // This read comes first, because the others end by changing the state.
+            let key = extension.and_then(|extension| extension.pay_details.key);
+            let keyed = key.map(|key| archive.keyed_payment(&self.books.archive, &key.id)).transpose()?;
             self.read_archive(&mut step, envelope, archive)?;
+            step.loaded.is_key_archived = keyed.flatten().is_some();
         }
         if at.term != self.now.applied.term {
             step.nodes.extend(self.cluster.front_nodes.keys());
@@ -255,21 +260,22 @@ impl State {
             (Command::AddInvoice(new), Some(CommandExtension { is_provisional: true, .. })) => {
                 self.receiving.provisional.insert(new)
             }
-            (Command::Sending(command), Some(extension)) => {
-                let earlier = self.payment_sequence();
-                let mut handler = self.sender(step);
-                handler.sent_msat = extension.sent_msat;
-                let reply = handler.execute_sending(command);
-                if let Some(date_ms) = extension.settled_at_ms.filter(|_| self.payment_sequence() > earlier) {
-                    self.date_recovered_payment(command, date_ms);
-                }
-                reply
-            }
+            (Command::Sending(command), Some(extension)) => self.execute_sending(step, command, extension),
             _ => self.execute(step, command),
         };
-        if let Some(CommandExtension { offer_payments, refusals, carries_holds, .. }) = extension
+        if let Some(CommandExtension {
+            offer_payments, refusals, carries_holds, annotation, event_types, ..
+        }) = extension
             && !matches!(reply, Reply::Rejected(_))
         {
+            if let (Reply::InvoiceAdded { .. }, Some(hash), Some(_)) =
+                (&reply, command.invoice_hash(), annotation)
+            {
+                self.edit().change_invoice(&hash, |invoice| invoice.annotation.clone_from(annotation));
+            }
+            if let (Reply::Webhook { id }, Some(types)) = (&reply, event_types) {
+                self.applications.select_event_types(*id, types);
+            }
             for (htlc, payment) in command.htlcs().iter().zip(offer_payments) {
                 if let Some(payment) = payment {
                     self.receiver(step).record_offer_payment(htlc, payment);
@@ -279,6 +285,28 @@ impl State {
                 self.receiver(step).refuse_htlcs(*node, refusals);
                 self.cluster.holds.nodes.extend(carries_holds.map(|carries| (*node, carries)));
             }
+        }
+        reply
+    }
+
+    fn execute_sending(
+        &mut self,
+        step: &mut Step,
+        command: &SendingCommand,
+        extension: &CommandExtension,
+    ) -> Reply {
+        let earlier = self.payment_sequence();
+        let mut handler = self.sender(step);
+        (handler.sent_msat, handler.details) = (extension.sent_msat, extension.pay_details.clone());
+        let reply = handler.execute_sending(command);
+        if self.payment_sequence() > earlier {
+            // The call that sent an adopted payment may have had a key.
+            self.restore.may_lack_keys |=
+                self.rules.annotations && matches!(command, SendingCommand::Adopt { .. });
+            extension
+                .settled_at_ms
+                .into_iter()
+                .for_each(|date_ms| self.date_recovered_payment(command, date_ms));
         }
         reply
     }
@@ -381,7 +409,7 @@ impl State {
             Command::ChangeFirewall { changes } => {
                 self.cluster.firewall.change_firewall(self.now.applied.index, changes)
             }
-            Command::Sending(command) => self.sender(step).execute_sending(command),
+            Command::Sending(command) => self.execute_sending(step, command, &CommandExtension::default()),
             Command::Recovery(command) => self.execute_recovery(step, command),
             Command::Application(command) => self.execute_application(step, command),
             Command::DiskSpace(command) => self.books.execute_disk_space(command),

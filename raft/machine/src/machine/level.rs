@@ -149,6 +149,10 @@ rules! {
     spent_tokens: 15,
     /// The reason of a rejection and the cause of a failed attempt are stored as enums, instead of sentences.
     coded_reasons: 15,
+    /// An invoice or an outgoing payment can have a reference and metadata, and a payment an idempotency key.
+    annotations: 15,
+    /// A webhook can select its event types.
+    event_types: 15,
 }
 
 impl Default for Rules {

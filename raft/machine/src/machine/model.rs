@@ -1,5 +1,6 @@
 //! The records that more than one topic reads. Links and the API read them too, and only `apply` changes them.
 
+mod annotation;
 pub mod archive;
 mod event;
 mod front_node;
@@ -13,6 +14,7 @@ pub mod reply;
 mod shared;
 mod step;
 
+pub use annotation::{Annotation, AnnotationTooLarge, PayDetails, PaymentKey, Recipient};
 pub use event::{Event, EventKind};
 pub use front_node::{
     FrontNode, FrontNodeAccess, FrontNodeEndpoint, FrontNodeExtra, FrontNodeMode, Session, Tip,
@@ -221,6 +223,8 @@ pub struct Invoice {
     /// The application's preimage for a [`InvoiceKind::Hold`] invoice, stored at the settle decision. A preimage
     /// supplied at creation is stored from the start, encrypted with the cluster's seed.
     pub preimage: Option<Preimage>,
+    /// The application's own data.
+    pub annotation: Option<Box<Annotation>>,
 }
 
 impl Invoice {

@@ -71,6 +71,8 @@ pub struct Restore {
     /// generation may have settled it, so no other HTLC may pay the invoice.
     pub(crate) unexplained: BTreeSet<PaymentHash>,
     pub(crate) issuers: IssuerHistory,
+    /// Whether an earlier generation may have paid with idempotency keys that this state lacks, until an operator accepts that.
+    pub may_lack_keys: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

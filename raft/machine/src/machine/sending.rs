@@ -31,7 +31,7 @@ pub use payments::{ATTEMPTS_MAX, IN_FLIGHT_MAX};
 use super::applications::Applications;
 use super::cluster::Cluster;
 use super::model::reply::Reply;
-use super::model::{CopyOnWrite, LoadedRecords, LogPosition, Now, PendingRecord};
+use super::model::{CopyOnWrite, LoadedRecords, LogPosition, Now, PayDetails, PendingRecord};
 use super::restore::status::RestoreStatus;
 use crate::machine::level::Rules;
 use crate::types::{Msat, NodePubkey, PaymentHash};
@@ -84,6 +84,12 @@ impl Sending {
     #[must_use]
     pub fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
         self.in_flight.get(hash).map(Deref::deref)
+    }
+
+    /// Returns the payment in flight that the idempotency key with this id has started.
+    #[must_use]
+    pub fn keyed_payment(&self, id: &[u8; 32]) -> Option<&OutgoingPayment> {
+        self.all_in_flight().find(|payment| payment.has_key(id))
     }
 
     /// Returns whether a payment is in flight, and its caller has canceled it.
@@ -152,6 +158,8 @@ pub(crate) struct SendingHandler<'a> {
     pub(crate) earlier_sequence: u64,
     /// What the payee received, if the command ends a payment with less than its amount.
     pub(crate) sent_msat: Option<Msat>,
+    /// What a call of `Pay` adds, if the command starts its payment.
+    pub(crate) details: PayDetails,
     pub(crate) date_ms: u64,
     pub(crate) cluster: &'a Cluster,
     pub(crate) restored: Option<&'a RestoreStatus>,

@@ -107,6 +107,7 @@ impl State {
             earlier_sequence: self.payment_sequence(),
             may_be_internal: self.receiving.may_have_paid_internally(),
             sent_msat: None,
+            details: Default::default(),
             date_ms: self.date_ms(),
             rules: &self.rules,
             now: self.now,

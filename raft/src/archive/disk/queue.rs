@@ -96,7 +96,7 @@ impl WriteQueue {
     pub(super) fn push(&mut self, record: NewRecord) {
         let record = Arc::new(record);
         let RecordKeys { hash, htlcs, .. } = RecordKeys::of(&record.record);
-        for hash in hash.into_iter().chain(OwnedKeys::of(&record.record).hash) {
+        for hash in hash.into_iter().chain(OwnedKeys::of(&record.record).hashes) {
             self.filter.add_hash(&digest_of(&hash), record.number);
         }
         htlcs.iter().for_each(|htlc| self.filter.add_htlc(channel_of(htlc), htlc.htlc_id));

@@ -204,7 +204,7 @@ impl ArchiveDatabase {
                 tables.records.insert(new.number, bytes.as_slice())?;
                 let keys = RecordKeys::of(&new.record);
                 let owned = OwnedKeys::of(&new.record);
-                let hash_keys = keys.hash.into_iter().chain(owned.hash);
+                let hash_keys = keys.hash.into_iter().chain(owned.hashes);
                 hashes.extend(hash_keys.map(|hash| hash_key(&digest_of(&hash), new.number)));
                 htlcs.extend(keys.htlcs.iter().map(|htlc| key_of(htlc, new.number)));
                 for (order, value) in keys.numbers {
@@ -331,7 +331,7 @@ impl<'txn> WriteTables<'txn> {
     fn delete(&mut self, stored: &StoredRecord) -> Result<(), StoreError> {
         let keys = RecordKeys::of(&stored.record);
         let owned = OwnedKeys::of(&stored.record);
-        for hash in keys.hash.iter().chain(&owned.hash) {
+        for hash in keys.hash.iter().chain(&owned.hashes) {
             self.hashes.remove(&hash_key(&digest_of(hash), stored.number))?;
         }
         for htlc in &keys.htlcs {

@@ -111,6 +111,7 @@ fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_n
         let failure = Failure::new(FailureReason::NoRoute, String::new());
         let payment = |archived_at_ms| OutgoingPayment {
             partial_msat: None,
+            details: Default::default(),
             hash: hash(1),
             id: AttemptTag([1; 16]),
             index: 1,

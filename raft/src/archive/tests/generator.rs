@@ -86,6 +86,7 @@ pub(super) fn invoice(number: u64) -> ArchivedInvoice {
     };
     let invoice = Invoice {
         offer_payment: None,
+        annotation: None,
         hash: hash(number),
         secret: PaymentSecret([3; 32]),
         terms: InvoiceTerms {

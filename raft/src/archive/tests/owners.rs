@@ -27,6 +27,7 @@ fn owned_invoice(owner: u32, number: u64) -> ArchiveRecord {
 fn payment(owner: u32, index: u64) -> OutgoingPayment {
     OutgoingPayment {
         partial_msat: None,
+        details: Default::default(),
         hash: hash(1),
         id: AttemptTag([1; 16]),
         index,

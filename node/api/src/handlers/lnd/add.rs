@@ -5,6 +5,7 @@ use super::error::{LndError, bytes_32};
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::add_invoice::{CreatedInvoice, InvoiceParams, PreimageSource};
 use crate::handlers::shared::context::{Context, deadline};
+use crate::handlers::shared::identifiers::idempotency_key;
 use crate::handlers::shared::view::bytes;
 use bitcoin::base58;
 use bytes::Bytes;
@@ -16,9 +17,6 @@ use muxd_lightning::invoice::{
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
-
-/// The gRPC metadata key for idempotency. The same value with the same request returns the same invoice.
-const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// Maximum length of a memo, in bytes. A memo that payers see is limited to [`DESCRIPTION_BYTES_MAX`].
 const MEMO_BYTES_MAX: usize = 1_024;
@@ -125,16 +123,8 @@ async fn create_invoice(
     metadata: &MetadataMap,
     requested: AddRequest,
 ) -> Result<CreatedInvoice, LndError> {
-    let key = match metadata.get(IDEMPOTENCY_KEY).map(|key| key.to_str()) {
-        None => "",
-        Some(Ok(key)) => key,
-        Some(Err(_)) => {
-            return Err(LndError::Invalid(
-                "idempotency-key: only printable ASCII characters are allowed".into(),
-            ));
-        }
-    };
-    let wanted = InvoiceParams { idempotency_key: key.to_owned(), ..wanted(context, requested)? };
+    let wanted =
+        InvoiceParams { idempotency_key: idempotency_key("", metadata)?, ..wanted(context, requested)? };
     Ok(context.create_invoice(&wanted, deadline(metadata)).await?)
 }
 

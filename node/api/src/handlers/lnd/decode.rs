@@ -1,19 +1,14 @@
 //! Decodes BOLT 11 payment requests into LND's messages.
 
-use super::bech32;
 use super::error::LndError;
+use crate::handlers::shared::payments::invoice::{expiry_s, parse};
 use crate::handlers::shared::view::bytes;
 use bytes::Bytes;
 use lightning_invoice::RawBolt11Invoice;
 use mux_proto::lnrpc;
-use muxd_common::input::foreign_invoice::{ForeignInvoice, ForeignInvoiceError};
-use muxd_common::input::payment_request::{bolt12_error, without_prefix};
-use muxd_lightning::invoice::{fallback_text, network_of};
+use muxd_lightning::invoice::fallback_text;
 use muxd_lightning::keys::Network;
 use std::collections::HashMap;
-
-/// BOLT 11's default expiry, in seconds.
-const EXPIRY_S_DEFAULT: u64 = 3_600;
 
 /// LND's default final CLTV delta, in blocks.
 const CLTV_DEFAULT: u64 = 24;
@@ -52,26 +47,9 @@ const FEATURES: &[(u32, &str)] = &[
     (2027, "taproot-overlay-chans"),
 ];
 
-/// Parses an invoice from any node of this network.
-pub(super) fn parse(network: Network, text: &str) -> Result<ForeignInvoice, LndError> {
-    let text = without_prefix(text);
-    let invoice: ForeignInvoice = text.parse().map_err(|error: ForeignInvoiceError| {
-        let known = bolt12_error(text).map(|error| error.to_string()).or_else(|| bech32::error_text(text));
-        LndError::Refused(known.unwrap_or_else(|| error.to_string()))
-    })?;
-    if network_of(invoice.currency(), network) != Some(network) {
-        let name = match network {
-            Network::Testnet => "testnet3",
-            other => other.name(),
-        };
-        return Err(LndError::Refused(format!("invoice not for current active network '{name}'")));
-    }
-    Ok(invoice)
-}
-
 /// Implements `lnrpc.Lightning/DecodePayReq`.
 pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndError> {
-    let invoice = parse(network, text)?;
+    let invoice = parse(network, text).map_err(LndError::Refused)?;
     let (raw, num_msat) = (&*invoice, i64::try_from(invoice.amount_msat.unwrap_or(0)).unwrap_or(i64::MAX));
     Ok(lnrpc::PayReq {
         destination: invoice.payee.to_string(),
@@ -90,12 +68,6 @@ pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndE
         features: features(raw),
         blinded_paths: invoice.blinded_paths.clone(),
     })
-}
-
-/// Returns the invoice's expiry, in seconds after its creation.
-pub(super) fn expiry_s(raw: &RawBolt11Invoice) -> i64 {
-    let expiry = raw.expiry_time().map_or(EXPIRY_S_DEFAULT, |expiry| expiry.as_seconds());
-    i64::try_from(expiry).unwrap_or(i64::MAX)
 }
 
 /// Returns the first fallback address, or an empty string if there is none.

@@ -84,8 +84,7 @@ impl From<LndError> for Status {
 
 /// Converts a slice to 32 bytes. `what` names the field in the error: "hash" or "preimage".
 pub(super) fn bytes_32(what: &str, bytes: &[u8]) -> Result<[u8; 32], LndError> {
-    let wrong = |_| LndError::Refused(format!("invalid {what} length of {}, want 32", bytes.len()));
-    bytes.try_into().map_err(wrong)
+    crate::handlers::shared::identifiers::bytes_32(what, bytes).map_err(LndError::Refused)
 }
 
 /// Decodes hex, with the error texts of Go's `encoding/hex`.

@@ -3,19 +3,15 @@
 //! A payment that the cluster will not make fails with a regular response. Applications read any gRPC error as "outcome
 //! unknown" and keep their user's funds locked. They refund on FAILED, so that answer needs a linearizable read.
 //!
-//! * `send`: starts payments. `order`: validates requests. `legacy`: the calls of LND 0.20 and earlier.
-//! * `unpayable`: the requests that the cluster fails without sending them. `track`: follows payments. `list`: lists them.
-//! * `estimate`: estimates fees. `routes`: presents an estimate as a route. `own`: recognises the cluster's own invoices.
+//! * `send`: starts payments. `legacy`: the calls of LND 0.20 and earlier. `track`: follows payments. `list`: lists them.
+//! * `estimate`: estimates fees. `routes`: presents an estimate as a route.
 
 pub(super) mod estimate;
 pub(super) mod legacy;
 pub(super) mod list;
-mod order;
-mod own;
 pub(super) mod routes;
 pub(super) mod send;
 pub(super) mod track;
-mod unpayable;
 
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::context::{Context, deadline};

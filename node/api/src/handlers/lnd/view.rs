@@ -16,6 +16,7 @@ use super::htlcs::{htlc_state, htlcs};
 use super::{decode, early, stateless};
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::payments::invoice::expiry_s;
 use crate::handlers::shared::view::{self, bytes};
 use bytes::Bytes;
 use lightning_invoice::{RawBolt11Invoice, SignedRawBolt11Invoice};
@@ -180,10 +181,8 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
         description_hash: raw
             .and_then(RawBolt11Invoice::description_hash)
             .map_or_else(Bytes::new, |hash| bytes(hash.0.as_ref())),
-        expiry: raw.map_or_else(
-            || seconds(invoice.terms.expires_at_ms) - seconds(invoice.created_at_ms),
-            decode::expiry_s,
-        ),
+        expiry: raw
+            .map_or_else(|| seconds(invoice.terms.expires_at_ms) - seconds(invoice.created_at_ms), expiry_s),
         fallback_addr: raw.map_or_else(String::new, |raw| decode::fallback_addr(context.config.network, raw)),
         cltv_expiry: invoice.terms.min_final_cltv.into(),
         private: !route_hints.is_empty(),

@@ -184,3 +184,14 @@ pub(super) async fn accept_gaps(
     );
     Ok(Response::new(proto::AcceptRestorationResponse { given_up: Vec::new(), gaps }))
 }
+
+pub(super) async fn accept_lost_keys(
+    context: &Context,
+    request: Request<proto::AcceptRestorationRequest>,
+) -> RpcResult<proto::AcceptRestorationResponse> {
+    // Only the reconciliation shows which payments the restore lacks.
+    super::sending::require_complete(context).await?;
+    let command = Command::Recovery(RecoveryCommand::AcceptLostKeys);
+    context.submit(command, fresh_request(), deadline(request.metadata())).await?;
+    Ok(Response::new(Default::default()))
+}

@@ -59,7 +59,14 @@ pub(super) async fn list_invoices(
         wanted,
         filter: Filter::new(&request.search, 0, request.from_ms, 0, context.calendar())?,
     };
-    let (found, next) = context.read_page(scope, scan.filter.is_search(), move |cell| scan.run(cell)).await?;
+    let (found, next) = if request.reference.is_empty() {
+        context.read_page(scope, scan.filter.is_search(), move |cell| scan.run(cell)).await?
+    } else {
+        let all = context
+            .read_page(scope, false, move |cell| cell.invoices_with_reference(&request.reference))
+            .await?;
+        scan.page_of(all.map_err(ApiError::from)?)
+    };
     let Cursor { index: next_add_index, time_ms: reached_ms } = next.unwrap_or_default();
     let reached_ms = context.calendar().date(reached_ms);
     let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
@@ -172,6 +179,21 @@ impl InvoiceScan {
         let next = (matching.len() > self.limit).then(|| matching[self.limit - 1].0);
         let page = matching.iter().take(self.limit).filter_map(|(_, hash)| cell.invoice_in_memory(hash));
         (page.filter(|found| self.wanted.contains(&found.invoice.state)).collect(), next)
+    }
+
+    /// Returns the page of these invoices, which are in no order.
+    fn page_of(&self, mut all: Vec<FoundInvoice>) -> (Vec<FoundInvoice>, Option<Cursor>) {
+        let range = self.batch_after(self.after);
+        all.retain(|one| {
+            (range.first..=range.last).contains(&one.invoice.add_index) && self.includes(&one.invoice)
+        });
+        all.sort_unstable_by_key(|one| one.invoice.add_index);
+        if self.newest_first {
+            all.reverse();
+        }
+        let next = (all.len() > self.limit).then(|| self.cursor_at(&all[self.limit - 1].invoice));
+        all.truncate(self.limit);
+        (all, next)
     }
 
     fn batch_after(&self, last: u64) -> InvoicePage {

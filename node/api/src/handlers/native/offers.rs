@@ -1,7 +1,7 @@
 //! `mux.v1.OfferService`.
 
 mod dependents;
-mod fetch;
+pub(super) mod fetch;
 
 pub(super) use dependents::Dependents;
 

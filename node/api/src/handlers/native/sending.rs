@@ -1,12 +1,14 @@
-//! `mux.v1.SendingService`: budgets, the history of outgoing payments, and their administration.
+//! `mux.v1.SendingService`: outgoing payments, their budgets, their history and their administration.
 
 mod admin;
+mod destination;
 mod history;
+mod pay;
 mod view;
 
 pub(super) use admin::{budget_limits, reconcile, require_budget_admin};
 pub(super) use history::{require_complete, scan, views};
-pub(super) use view::{budget, description};
+pub(super) use view::budget;
 
 use super::audit_detail::AuditDetail as _;
 use crate::handlers::shared::RpcResult;
@@ -26,6 +28,10 @@ pub(crate) struct SendingApi(pub(crate) Arc<Context>);
 #[tonic::async_trait]
 impl SendingService for SendingApi {
     type SubscribePaymentEventsStream = BoxStream<'static, Result<PaymentEvent, Status>>;
+
+    async fn pay(&self, request: Request<PayRequest>) -> RpcResult<OutgoingPayment> {
+        Box::pin(pay::pay(&self.0, request)).await.map(Response::new)
+    }
 
     async fn get_sending_status(
         &self,

@@ -41,6 +41,10 @@ impl ClusterService for Cluster {
         &self,
         request: Request<AcceptRestorationRequest>,
     ) -> RpcResult<AcceptRestorationResponse> {
+        if request.get_ref().lost_keys {
+            audit::describe(&request, |_| "lost idempotency keys".into());
+            return backup::accept_lost_keys(&self.0, request).await;
+        }
         if request.get_ref().gaps {
             audit::describe(&request, |_| "the gaps".into());
             return super::backup::accept_gaps(&self.0, request).await;

@@ -3,7 +3,6 @@
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::context::{Context, deadline, fresh_request};
 use crate::handlers::shared::error::ApiError;
-use crate::handlers::shared::events::offers_of;
 use crate::handlers::shared::view::bytes;
 use futures::future::BoxFuture;
 use mux_proto::mux::raft::v1::relay_request::Call;
@@ -14,7 +13,8 @@ use mux_raft::machine::applications::{ApplicationCommand, NewWebhook, PaymentDel
 use mux_raft::machine::{Command, DeadLetter, MissedEvents, Rejection, Reply, ScopedState, State, Webhook};
 use mux_raft::types::{ApplicationId, ReplicaId, Scope};
 use muxd_access::audit;
-use muxd_replica::webhook::{Change, ConnectionPool, Message, Sender, SigningKey, Target};
+use muxd_replica::webhook::{ConnectionPool, EVENT_TYPES, FeedReader, Message, Sender, SigningKey, Target};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -39,6 +39,7 @@ struct FoundWebhook {
     webhook: Webhook,
     owner: Option<ApplicationId>,
     payments: Option<PaymentDeliveries>,
+    event_types: Vec<String>,
     pending_events: u64,
     /// For invoices, and for outgoing payments.
     missed: [Option<MissedEvents>; 2],
@@ -54,6 +55,7 @@ impl FoundWebhook {
             webhook,
             owner,
             payments: all.applications.payment_deliveries(id).cloned(),
+            event_types: all.applications.event_types(id).into_iter().flatten().cloned().collect(),
             pending_events,
             missed,
         })
@@ -83,10 +85,14 @@ impl WebhookService for Webhooks {
         if owner.is_some() {
             audit::describe(&request, |_| format!("application {}", context.application_name(owner)));
         }
-        let proto::AddWebhookRequest { url, description, paused, payments, .. } = request.into_inner();
+        let proto::AddWebhookRequest { url, description, paused, payments, event_types, .. } =
+            request.into_inner();
+        let types = Some(selected_types(&event_types)?).filter(|types| !types.is_empty());
+        let payments = payments || names_payments(types.as_ref());
         let (url, warnings) = context.validate_url(&url).await?;
         let new = NewWebhook { owner, url, description, active: !paused, payments };
-        let command = Command::Application(Box::new(ApplicationCommand::AddWebhook(new)));
+        let command = Command::Application(Box::new(ApplicationCommand::AddWebhook(new)))
+            .extended(|extension| extension.event_types = types);
         let id = match context.submit(command, fresh_request(), deadline).await?.reply {
             Reply::Webhook { id } => id,
             other => return Err(ApiError::unexpected(&other).into()),
@@ -116,7 +122,10 @@ impl WebhookService for Webhooks {
             format!("webhook {}{}", update.id, if update.url.is_some() { ", new URL" } else { "" })
         });
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
-        let proto::UpdateWebhookRequest { id, url, description, paused, payments } = request.into_inner();
+        let proto::UpdateWebhookRequest { id, url, description, paused, payments, event_types } =
+            request.into_inner();
+        let types = event_types.map(|selection| selected_types(&selection.types)).transpose()?;
+        let payments = payments.or_else(|| names_payments(types.as_ref()).then_some(true));
         let (url, warnings) = match url {
             Some(url) => context.validate_url(&url).await.map(|(url, warnings)| (Some(url), warnings))?,
             None => (None, Vec::new()),
@@ -135,7 +144,8 @@ impl WebhookService for Webhooks {
                 url: url.as_ref().unwrap_or(&current.url).clone(),
                 description: description.as_ref().unwrap_or(&current.description).clone(),
                 active: paused.map_or(current.active, |paused| !paused),
-            })
+            }
+            .extended(|extension| extension.event_types.clone_from(&types)))
         };
         context.submit_derived(put, deadline).await?;
         if payments == Some(false) && deliveries.is_some() {
@@ -188,11 +198,7 @@ impl WebhookService for Webhooks {
         let is_awaited_until = request.metadata().get("grpc-timeout").map(|_| deadline(request.metadata()));
         let request = request.into_inner();
         let found = self.0.current(request.id).await?;
-        let message = if request.payment {
-            payment_message(&self.0, &found, request.sequence).await?
-        } else {
-            invoice_message(&self.0, &found, request.sequence).await?
-        };
+        let message = message_of(&self.0, &found, request.sequence, request.payment).await?;
         let attempt = self.0.attempt(&found, &message).await?;
         let mut warnings = Vec::new();
         if attempt.delivered {
@@ -241,7 +247,7 @@ impl Context {
         Ok((target.url().to_owned(), warnings))
     }
 
-    fn webhook_sender(&self) -> Sender {
+    pub(super) fn webhook_sender(&self) -> Sender {
         let effective = self.read_cluster(|state| self.definition.at(state));
         self.wiring.webhooks.sender.allowing(&effective.webhook_networks)
     }
@@ -322,53 +328,47 @@ async fn attempt_of_leader(
     Err(ApiError::Unavailable(format!("the leader, replica {leader}: {why}")))
 }
 
-/// Builds the message of an invoice event. It reads in the scope of the webhook's owner, so that not even an operator
-/// can send one application's event to another.
-async fn invoice_message(
-    context: &Context,
-    found: &FoundWebhook,
-    sequence: u64,
-) -> Result<Message, ApiError> {
-    let (scope, after) = (Scope::of(found.owner), sequence.saturating_sub(1));
-    let events = context.look_up_cluster(move |cell| cell.scoped(scope).list_events(after, 1)).await?;
-    let event = events.first().filter(|event| event.sequence == sequence);
-    let event = event.ok_or_else(|| event_not_found(found, sequence))?;
-    let addresses = context.addresses_of(std::iter::once(event)).await?;
-    let change = Change::of(&context.calendar().dated_event(event), &addresses).ok_or_else(|| {
-        ApiError::Invalid(format!(
-            "event {sequence} is not an invoice state change, so webhooks do not receive it"
-        ))
-    })?;
-    let offers = offers_of(context, scope, &events).await?;
-    Ok(Message::of(&change, offers.get(&change.hash)))
+fn selected_types(names: &[String]) -> Result<BTreeSet<String>, ApiError> {
+    let known = |name: &String| EVENT_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(name.trim()));
+    let types: Option<_> = names.iter().map(|name| known(name).map(str::to_owned)).collect();
+    types.ok_or_else(|| ApiError::Invalid(format!("event_types: choose from {}", EVENT_TYPES.join(", "))))
 }
 
-/// Builds the message of an outgoing payment's event, like [`invoice_message`].
-async fn payment_message(
+fn names_payments(types: Option<&BTreeSet<String>>) -> bool {
+    types.into_iter().flatten().any(|name| name.starts_with("payment."))
+}
+
+/// Builds the message of an event. It reads in the scope of the webhook's owner, so that not even an operator can send one
+/// application's event to another.
+async fn message_of(
     context: &Context,
     found: &FoundWebhook,
     sequence: u64,
+    is_payment: bool,
 ) -> Result<Message, ApiError> {
-    if found.payments.is_none() {
+    if is_payment && found.payments.is_none() {
         return Err(ApiError::Precondition(format!(
             "webhook {0} does not receive outgoing payments: run muxcli webhook change {0} --payments on",
             found.webhook.id
         )));
     }
-    let (scope, numbers) = (Scope::of(found.owner), sequence..=sequence);
-    let events =
-        context.look_up_cluster(move |cell| cell.scoped(scope).payment_events(numbers, false, 1)).await?;
-    let (_, payment) = events.first().ok_or_else(|| event_not_found(found, sequence))?;
-    Ok(Message::of_payment(sequence, &context.calendar().dated_payment(payment)))
-}
-
-fn event_not_found(found: &FoundWebhook, sequence: u64) -> ApiError {
-    let place = if found.owner.is_some() { " in the webhook's application" } else { "" };
-    ApiError::NotFound(format!("event {sequence} does not exist{place} or is no longer kept"))
+    let (consensus, blocking, addresses) =
+        (&context.consensus, &context.wiring.blocking, &*context.addresses);
+    let reader = FeedReader { scope: Scope::of(found.owner), consensus, blocking, addresses };
+    let message = reader
+        .message(sequence, is_payment)
+        .await
+        .map_err(|error| ApiError::Internal(format!("{error:#}")))?;
+    message.ok_or_else(|| {
+        let place = if found.owner.is_some() { " in the webhook's application" } else { "" };
+        ApiError::NotFound(format!(
+            "event {sequence} does not exist{place}, is no longer kept, or is not a state change"
+        ))
+    })
 }
 
 fn info(context: &Context, found: FoundWebhook) -> proto::Webhook {
-    let FoundWebhook { webhook, owner, payments, pending_events, missed } = found;
+    let FoundWebhook { webhook, owner, payments, event_types, pending_events, missed } = found;
     let [missed, missed_payments] =
         missed.map(|range| range.map(|MissedEvents { first, last }| proto::MissedEvents { first, last }));
     proto::Webhook {
@@ -378,6 +378,7 @@ fn info(context: &Context, found: FoundWebhook) -> proto::Webhook {
         paused: !webhook.active,
         created_at_ms: context.calendar().date(webhook.created_at_ms),
         delivered_sequence: webhook.told.without_gap(),
+        event_types,
         pending_events,
         missed,
         dead_letters: webhook.dead.into_iter().map(dead_letter).collect(),

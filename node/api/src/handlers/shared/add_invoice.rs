@@ -3,6 +3,7 @@
 
 use super::context::{Context, deadline, fresh_request, record_payment_hash};
 use super::error::ApiError;
+use super::identifiers::idempotency_key;
 use super::view::bytes;
 use super::{RpcResult, hints};
 use mux_proto::mux::v1 as proto;
@@ -10,7 +11,7 @@ use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::consensus::Committed;
 use mux_raft::machine::books::disk_space::NewWork;
 use mux_raft::machine::command::NewInvoice;
-use mux_raft::machine::model::{Invoice, InvoiceState, InvoiceTerms};
+use mux_raft::machine::model::{Annotation, Invoice, InvoiceState, InvoiceTerms};
 use mux_raft::machine::{Command, Rejection, Reply, RequestId, State};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
 use muxd_access::macaroon::RevocableKey;
@@ -21,8 +22,6 @@ use sha2::{Digest as _, Sha256};
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use tonic::{Request, Response};
-
-pub(super) const KEY_BYTES_MAX: usize = 64;
 
 /// The minimum time until a new stored invoice expires, in seconds. Its timestamp is rounded down, and comes from a log
 /// time that can be a second old.
@@ -65,6 +64,7 @@ pub(crate) struct InvoiceParams {
     pub(crate) is_private: bool,
     /// The client's idempotency key, or empty if there is none.
     pub(crate) idempotency_key: String,
+    pub(crate) annotation: Option<Box<Annotation>>,
     /// The caller's key, if the RPC is admitted without a quorum. It is checked again before the invoice is stored.
     pub(crate) caller: Option<RevocableKey>,
 }
@@ -83,6 +83,7 @@ impl Default for InvoiceParams {
             fallback: None,
             is_private: false,
             idempotency_key: String::new(),
+            annotation: None,
             caller: None,
         }
     }
@@ -106,6 +107,7 @@ pub(crate) async fn add_invoice(
 ) -> RpcResult<proto::AddInvoiceResponse> {
     let deadline = deadline(request.metadata());
     let caller = request.extensions().get::<RevocableKey>().copied();
+    let idempotency_key = idempotency_key(&request.get_ref().idempotency_key, request.metadata())?;
     let request = request.into_inner();
     let origin = origin(&request)?;
     let fallback = match request.fallback_address.as_str() {
@@ -129,7 +131,8 @@ pub(crate) async fn add_invoice(
         min_final_cltv: request.min_final_cltv,
         origin,
         fallback,
-        idempotency_key: request.idempotency_key,
+        idempotency_key,
+        annotation: Annotation::new(request.reference, request.metadata).map_err(ApiError::from)?,
         caller,
         ..InvoiceParams::default()
     };
@@ -164,7 +167,7 @@ impl Context {
         params: &InvoiceParams,
         deadline: Instant,
     ) -> Result<CreatedInvoice, ApiError> {
-        check_key(params)?;
+        check_stateless(params)?;
         if let InvoiceDescription::Plain(text) = &params.description
             && let Err(character) = description::check(text)
             && !Box::pin(self.is_retry(params)).await?
@@ -321,6 +324,7 @@ impl Context {
                 (Command::AddInvoiceWithPreimage(Box::new(new), sealed), false)
             }
         };
+        let command = command.extended(|extension| extension.annotation.clone_from(&params.annotation));
         // The state machine detects a retried command by its request id. A hash that the cluster generated is unique,
         // so it needs no id. A client's hash may already belong to another invoice, so that command always gets an id.
         let request = request_id(&params.idempotency_key);
@@ -432,6 +436,7 @@ fn is_same(params: &InvoiceParams, issued: &CreatedInvoice, wanted: &InvoiceTerm
     let terms = |terms: &InvoiceTerms| (terms.kind, terms.amount_msat, terms.min_final_cltv);
     is_hash_right
         && (stored.description.as_str(), stored.description_hash) == (description, description_hash)
+        && stored.annotation == params.annotation
         && terms(&stored.terms) == terms(wanted)
         && invoice::have_same_conditions(
             &stored.payment_request,
@@ -440,9 +445,10 @@ fn is_same(params: &InvoiceParams, issued: &CreatedInvoice, wanted: &InvoiceTerm
         )
 }
 
-fn check_key(params: &InvoiceParams) -> Result<(), ApiError> {
-    if params.idempotency_key.len() > KEY_BYTES_MAX {
-        return Err(ApiError::Invalid(format!("idempotency_key is longer than {KEY_BYTES_MAX} bytes")));
+fn check_stateless(params: &InvoiceParams) -> Result<(), ApiError> {
+    if params.origin == PreimageSource::Stateless && params.annotation.is_some() {
+        let why = "a stateless invoice cannot have a reference or metadata, because nothing is stored until it is paid";
+        return Err(ApiError::Invalid(why.into()));
     }
     if params.origin == PreimageSource::Stateless && !params.idempotency_key.is_empty() {
         return Err(ApiError::Invalid("a stateless invoice cannot have an idempotency_key".into()));

@@ -11,7 +11,9 @@
 //! | The call may have taken effect; repeat it to find out | ABORTED, text "outcome unknown" |
 //! | An internal fault needs an operator | INTERNAL |
 
+use mux_raft::archive::TooManyReferences;
 use mux_raft::consensus::ProposeError;
+use mux_raft::machine::model::AnnotationTooLarge;
 use mux_raft::machine::{Rejection, Reply};
 use mux_raft::members::{MemberError, Refusal, RefusalKind};
 use muxd_common::input::description::DisallowedCharacter;
@@ -96,6 +98,18 @@ fn rejection_code(rejection: &Rejection) -> Code {
             Code::FailedPrecondition
         }
         Rejection::WrongPreimage(_) | Rejection::Invalid(_) => Code::InvalidArgument,
+    }
+}
+
+impl From<AnnotationTooLarge> for ApiError {
+    fn from(error: AnnotationTooLarge) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+impl From<TooManyReferences> for ApiError {
+    fn from(error: TooManyReferences) -> Self {
+        Self::TooMany(error.to_string())
     }
 }
 

@@ -114,11 +114,7 @@ async fn owners_of(
 }
 
 /// Maps the payment hashes of events to what their payers asked of an offer.
-pub(crate) async fn offers_of(
-    context: &Context,
-    scope: Scope,
-    events: &[Event],
-) -> Result<PaidOffers, ApiError> {
+async fn offers_of(context: &Context, scope: Scope, events: &[Event]) -> Result<PaidOffers, ApiError> {
     let found = paid_offers::of_events(events, scope, &context.consensus, &context.wiring.blocking).await;
     found.map_err(|error| ApiError::Internal(format!("{error:#}")))
 }

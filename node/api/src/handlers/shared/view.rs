@@ -36,7 +36,10 @@ pub(crate) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
     let addresses = context.addresses.current();
     let (address, description) = addresses.read(invoice);
     let (set, calendar) = (invoice.set.as_ref(), context.calendar());
+    let annotation = invoice.annotation.as_deref().cloned().unwrap_or_default();
     proto::Invoice {
+        reference: annotation.reference,
+        metadata: annotation.metadata.into_iter().collect(),
         hash: bytes(&invoice.hash.0),
         state: invoice_state(invoice.state).into(),
         amount_msat: invoice.terms.amount_msat.0,

@@ -1,5 +1,6 @@
 //! The arguments of `muxcli invoice …`.
 
+use crate::muxcli::annotation::AnnotationArgs;
 use crate::muxcli::app::parse_name;
 use crate::muxcli::export::ExportArgs;
 use crate::muxcli::failure::Failure;
@@ -97,6 +98,9 @@ pub struct InvoiceTermsArgs {
     /// Idempotency key. Repeating the command with the same key returns the same invoice.
     #[arg(long)]
     pub key: Option<String>,
+    /// The reference and the metadata.
+    #[command(flatten)]
+    pub own: AnnotationArgs,
     /// Also print a QR code.
     #[arg(long)]
     pub qr: bool,
@@ -158,6 +162,9 @@ pub struct ListArgs {
     /// List only the invoices of the application with this name or id.
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub app: Option<String>,
+    /// List only those with exactly this reference.
+    #[arg(long, value_name = "TEXT")]
+    pub reference: Option<String>,
     /// List the oldest invoices first.
     #[arg(long)]
     pub oldest_first: bool,

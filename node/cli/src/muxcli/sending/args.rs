@@ -1,5 +1,6 @@
 //! The arguments of `muxcli pay`, `muxcli payment …` and `muxcli budget …`.
 
+use crate::muxcli::annotation::AnnotationArgs;
 use crate::muxcli::app::parse_name;
 use crate::muxcli::args::{PreimageArg, parse_hash};
 use crate::muxcli::export::parse_period;
@@ -15,18 +16,25 @@ use std::path::PathBuf;
 /// `muxcli pay`
 #[derive(Debug, Args)]
 pub struct PayArgs {
-    /// The BOLT 11 payment request or BOLT 12 offer.
-    #[arg(value_name = "INVOICE")]
+    /// An invoice, an offer, a Lightning address, an LNURL, a BIP 353 name, or a `bitcoin:` URI with one of them.
+    #[arg(value_name = "DESTINATION")]
     pub invoice: String,
-    /// Amount with a unit, such as 2500sat. Required if the invoice or offer has no amount.
+    /// Amount with a unit, such as 2500sat. Required if the destination has no amount.
     #[arg(long, value_parser = parse_amount)]
     pub amount: Option<Msat>,
-    /// Largest routing fee, with a unit. The budget can lower it. Default: the amount up to 1,000 sat, and 5% above.
+    /// Largest routing fee, with a unit. The budget can lower it. Default: the amount up to 1,000 sat, and 5% above. With a
+    /// key, a reference, metadata, an address or an LNURL: the budget's limit.
     #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
     pub fee_limit: Option<Msat>,
     /// The quantity and the note for an offer.
     #[command(flatten)]
     pub request: RequestArgs,
+    /// Idempotency key. Repeating the command with the same key never pays twice.
+    #[arg(long)]
+    pub key: Option<String>,
+    /// The reference and the metadata.
+    #[command(flatten)]
+    pub own: AnnotationArgs,
     /// Pay without asking for confirmation. Required if standard input is not a terminal.
     #[arg(long, short)]
     pub yes: bool,
@@ -98,6 +106,9 @@ pub struct PaymentListArgs {
     /// List the payments that the application with this name or id sees.
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub app: Option<String>,
+    /// List only those with exactly this reference.
+    #[arg(long, value_name = "TEXT")]
+    pub reference: Option<String>,
     /// Maximum number of payments to list.
     #[arg(long, default_value_t = 100, value_parser = count::<u32>)]
     pub limit: u32,

@@ -49,6 +49,7 @@ pub(super) async fn list(client: &mut Client, args: &PaymentListArgs, as_json: b
             from_ms,
             to_ms,
             application,
+            reference: args.reference.clone().unwrap_or_default(),
             ..Default::default()
         };
         let page = client.call(CallEffect::Reads, request, SendingApi::list_outgoing_payments).await?;

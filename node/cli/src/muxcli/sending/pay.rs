@@ -2,8 +2,8 @@
 
 use super::args::PayArgs;
 use super::confirm::confirm;
-use super::history;
 use super::outcome::{self, already_paid, earlier_in_flight};
+use super::{history, keyed};
 use crate::muxcli::connect::{Client, SendingApi};
 use crate::muxcli::decode;
 use crate::muxcli::failover::CallEffect;
@@ -39,6 +39,9 @@ pub(in crate::muxcli) async fn run(
     args: &PayArgs,
     as_json: bool,
 ) -> Result<String, Failure> {
+    if keyed::is_needed(args) {
+        return keyed::pay(client, args, client.timeout_or(ROUTING_TIMEOUT), as_json).await;
+    }
     let fetched = fetch_for_offer(client, args).await?;
     let text = fetched.as_ref().map_or(&args.invoice, |fetched| &fetched.payment_request);
     let invoice = parse_foreign_invoice(text).map_err(|error| Failure::Usage(error.to_string()))?;

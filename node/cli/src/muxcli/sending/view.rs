@@ -1,5 +1,6 @@
 //! Formats outgoing payments and budgets as text and as JSON.
 
+use crate::muxcli::annotation::metadata_text;
 use crate::muxcli::output::{pairs, short, table};
 use mux_proto::mux::v1::{Budget, OutgoingPayment, OutgoingPaymentState, PaymentAttempt};
 use muxd_common::input::amount::format_amount;
@@ -50,6 +51,9 @@ pub(super) fn payment_text(payment: &OutgoingPayment) -> String {
         ("Fee", fee(payment).unwrap_or_default()),
         ("Fee limit", format_amount(payment.fee_limit_msat)),
         ("Description", payment.description.clone()),
+        ("Recipient", payment.recipient.clone()),
+        ("Reference", payment.reference.clone()),
+        ("Metadata", metadata_text(&payment.metadata)),
         ("Application", payment.application.clone()),
         ("Budget", payment.budget_name.clone()),
         ("Started", format_ms(payment.created_at_ms)),
@@ -99,6 +103,9 @@ pub(in crate::muxcli) fn payment_json(payment: &OutgoingPayment) -> Value {
         "preimage": hex::encode(&payment.preimage),
         "payment_request": payment.payment_request,
         "description": payment.description,
+        "recipient": payment.recipient,
+        "reference": payment.reference,
+        "metadata": payment.metadata,
         "root_key_id": payment.root_key_id,
         "application": payment.application,
         "budget_name": payment.budget_name,

@@ -9,6 +9,7 @@ const PREIMAGE: Preimage = Preimage([7; 32]);
 pub(in crate::sending) fn payment(root_key: u64, outcome: Option<Outcome>) -> OutgoingPayment {
     OutgoingPayment {
         partial_msat: None,
+        details: Default::default(),
         hash: PREIMAGE.payment_hash(),
         id: OWN,
         index: 1,

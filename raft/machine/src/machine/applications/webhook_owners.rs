@@ -1,4 +1,4 @@
-//! The owner of each webhook, and the delivery of outgoing payments.
+//! The owner and the event types of each webhook, and the delivery of outgoing payments.
 
 use super::delivery_cursor::DeliveryCursor;
 use super::webhooks::{DeadLetter, DeliveryNote};
@@ -6,7 +6,7 @@ use super::{ApplicationHandler, Applications};
 use crate::machine::model::reply::{Reason, Rejection, Reply};
 use crate::types::ApplicationId;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The share of [`WEBHOOKS_MAX`](super::WEBHOOKS_MAX) that one application can take.
 pub const WEBHOOKS_PER_APPLICATION_MAX: usize = 4;
@@ -40,12 +40,24 @@ pub struct PaymentDeliveries {
 impl Applications {
     pub(super) fn forget_webhook(&mut self, id: u64) {
         self.webhook_owners.remove(&id);
+        self.event_types.remove(&id);
         self.payment_deliveries.remove(&id);
         self.missed_events.retain(|(webhook, _), _| *webhook != id);
     }
 
     fn webhooks_of(&self, id: ApplicationId) -> Vec<u64> {
         self.webhook_owners.iter().filter(|(_, owner)| **owner == id).map(|(webhook, _)| *webhook).collect()
+    }
+
+    pub(crate) fn select_event_types(&mut self, id: u64, types: &BTreeSet<String>) {
+        self.event_types.insert(id, types.clone());
+        self.event_types.retain(|_, types| !types.is_empty());
+    }
+
+    /// Returns the types of events that a webhook receives, or `None` if it receives all.
+    #[must_use]
+    pub fn event_types(&self, id: u64) -> Option<&BTreeSet<String>> {
+        self.event_types.get(&id)
     }
 
     /// Returns the application that owns a webhook.

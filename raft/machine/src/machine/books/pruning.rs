@@ -217,7 +217,7 @@ impl ArchiveHandler<'_> {
     }
 
     /// Appends a pruned payment to the archive again if it succeeded, without its payment request and routes. The
-    /// cluster never forgets a paid hash, because it would otherwise pay it again or report it as unknown.
+    /// cluster never forgets a paid hash or its key, because it would otherwise pay it again or report it as unknown.
     fn keep_paid_hash(&mut self, mut payment: OutgoingPayment, had_extension: bool) {
         let Some(PaymentEnd { archived_at_ms, outcome: Outcome::Succeeded(success), .. }) = &mut payment.end
         else {
@@ -225,6 +225,7 @@ impl ArchiveHandler<'_> {
         };
         (*archived_at_ms, success.htlcs) = (self.now.time_ms, Vec::new());
         payment.order.payment_request = String::new();
+        (payment.details.annotation, payment.details.recipient) = (None, None);
         self.append_again(ArchiveRecord::Payment(Box::new(payment)), had_extension);
     }
 

@@ -1,12 +1,13 @@
 //! The data that was added to commands after their release. `stored` gives each field its tag.
 
 use super::Command;
-use crate::machine::model::OfferPayment;
 use crate::machine::model::parts::PayerNotes;
+use crate::machine::model::{Annotation, OfferPayment, PayDetails};
 use crate::machine::receiving::ProposedHtlc;
 use crate::machine::receiving::refusals::RefusedHtlc;
 use crate::machine::restore::history::TermId;
 use crate::types::{ApplicationId, Msat, NodePubkey, SessionId};
+use std::collections::BTreeSet;
 
 /// The data of a command that its frozen variant has no field for.
 #[non_exhaustive]
@@ -30,6 +31,12 @@ pub struct CommandExtension {
     pub premise: Option<[u8; 32]>,
     /// For a new invoice: whether it leaves no record until its first HTLC.
     pub is_provisional: bool,
+    /// For a new invoice: the application's own data.
+    pub annotation: Option<Box<Annotation>>,
+    /// For the start of an outgoing payment: what a call of `Pay` adds.
+    pub pay_details: PayDetails,
+    /// For a new or changed webhook: the types of events that it receives from now on. An empty set selects all.
+    pub event_types: Option<BTreeSet<String>>,
 }
 
 /// A command with an extension, which [`Command::with_extension`] creates.
@@ -74,8 +81,14 @@ impl Command {
     /// Adds the id of the leader's term, and keeps the rest of the extension.
     #[must_use]
     pub fn with_term_id(self, id: TermId) -> Self {
+        self.extended(|extension| extension.term_id = Some(id))
+    }
+
+    /// Changes some fields of the extension, and keeps the others.
+    #[must_use]
+    pub fn extended(self, change: impl FnOnce(&mut CommandExtension)) -> Self {
         let mut extension = self.extension().cloned().unwrap_or_default();
-        extension.term_id = Some(id);
+        change(&mut extension);
         self.with_extension(extension)
     }
 

@@ -120,6 +120,9 @@ impl ExtendedCommand {
             carries_holds,
             premise,
             is_provisional,
+            annotation,
+            pay_details,
+            event_types,
         } = &self.extension;
         let levels = [
             term_id.map(|_| SINCE.heads),
@@ -127,6 +130,8 @@ impl ExtendedCommand {
             carries_holds.map(|_| SINCE.hold_nodes),
             premise.map(|_| SINCE.premises),
             is_provisional.then_some(SINCE.provisional_invoices),
+            (annotation.is_some() || *pay_details != Default::default()).then_some(SINCE.annotations),
+            event_types.as_ref().map(|_| SINCE.event_types),
             Some(SINCE.extensions),
         ];
         levels.into_iter().flatten().fold(self.base.level(), u16::max)

@@ -178,6 +178,16 @@ pub trait ArchiveLookup: fmt::Debug {
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable>;
 
+    /// Returns the finished or refused payment that the idempotency key with this id has started.
+    ///
+    /// # Errors
+    /// As for [`Self::payment`].
+    fn keyed_payment(
+        &self,
+        tip: &ArchiveTip,
+        id: &[u8; 32],
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable>;
+
     /// Returns up to `limit` starts and ends of finished outgoing payments, oldest first, each with its sequence number.
     /// They are from the records that have at least the number `first_record`, also beyond the tip.
     ///
@@ -250,6 +260,14 @@ impl ArchiveLookup for EmptyArchive {
         &self,
         _: &ArchiveTip,
         _: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Ok(None)
+    }
+
+    fn keyed_payment(
+        &self,
+        _: &ArchiveTip,
+        _: &[u8; 32],
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         Ok(None)
     }

@@ -1,5 +1,6 @@
 //! The records of outgoing payments. They are stored formats: never change a field or a variant, and only append variants.
 
+use super::annotation::{Annotation, PayDetails};
 use crate::types::{ApplicationId, LogTimeMs, Msat, NodePubkey, PaymentHash, Preimage, Scope};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -207,7 +208,7 @@ pub struct PaymentEnd {
 }
 
 /// An outgoing payment. A hash whose payment failed can get a new payment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutgoingPayment {
     /// The payment hash.
     pub hash: PaymentHash,
@@ -232,11 +233,24 @@ pub struct OutgoingPayment {
     /// `None` while the payment is in flight.
     pub end: Option<PaymentEnd>,
     /// What the payee received, if the payment has succeeded with less than its amount.
-    #[serde(skip)]
     pub partial_msat: Option<Msat>,
+    /// What a call of `Pay` has added.
+    pub details: PayDetails,
 }
 
 impl OutgoingPayment {
+    /// Returns whether the idempotency key with this id has started the payment.
+    #[must_use]
+    pub fn has_key(&self, id: &[u8; 32]) -> bool {
+        self.details.key.is_some_and(|key| key.id == *id)
+    }
+
+    /// Returns the caller's own data.
+    #[must_use]
+    pub fn annotation(&self) -> Option<&Annotation> {
+        self.details.annotation.as_deref()
+    }
+
     /// Returns the application that sends the payment.
     #[must_use]
     pub fn owner(&self) -> Option<ApplicationId> {

@@ -47,6 +47,8 @@ pub(crate) struct LoadedRecords {
     pub(crate) internal_payment: Option<OutgoingPayment>,
     /// The sending application's latest finished or refused payment with that hash.
     pub(crate) owned_payment: Option<OutgoingPayment>,
+    /// Whether a finished payment has the entry's idempotency key.
+    pub(crate) is_key_archived: bool,
 }
 
 impl LoadedRecords {

@@ -92,6 +92,7 @@ impl ReceivingHandler<'_> {
             set: None,
             received_msat: Msat::ZERO,
             preimage: None,
+            annotation: None,
         }
     }
 

@@ -81,12 +81,16 @@ pub enum RecoveryCommand {
     NoteIssuers(TlsIssuers),
     /// Records that a recovery file was written, with the issuers of each replica in it. Requires feature level 14.
     NoteRecoveryFile(Vec<TlsIssuers>),
+    /// Lets unknown idempotency keys pay again, at an operator's request. Requires feature level 15.
+    AcceptLostKeys,
 }
 
 impl RecoveryCommand {
     /// Returns the feature level that introduced the command.
-    pub(crate) const fn level(&self) -> u16 {
+    pub(crate) fn level(&self) -> u16 {
         match self {
+            Self::AddReceipt { receipt, .. } if receipt.invoice.annotation.is_some() => SINCE.annotations,
+            Self::AcceptLostKeys => SINCE.annotations,
             Self::AddReceipt { .. } | Self::FinishJournal { .. } | Self::FinishWithdrawal { .. } => {
                 SINCE.lineage
             }

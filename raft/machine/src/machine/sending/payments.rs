@@ -54,6 +54,10 @@ impl SendingHandler<'_> {
         if internal.is_some() && !self.may_be_internal {
             return invalid(Reason::InternalPaymentsOff);
         }
+        let is_in_flight = self.details.key.is_some_and(|key| self.sending.keyed_payment(&key.id).is_some());
+        if (is_in_flight || self.loaded.is_key_archived) && !planted(Mutant::SendIgnoresKey) {
+            return Reply::Done;
+        }
         let (live, last_index) = self.predecessors(new, internal.is_some());
         let is_next = last_index == follows || planted(Mutant::SendStartsAgain);
         let verdict = match new.owner().filter(|_| self.rules.applications) {
@@ -174,6 +178,7 @@ impl SendingHandler<'_> {
             attempts: Vec::new(),
             end: None,
             partial_msat: None,
+            details: self.details.clone(),
         }
     }
 

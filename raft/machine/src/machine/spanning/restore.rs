@@ -59,6 +59,7 @@ impl State {
                 }
             }
             RecoveryCommand::NoteUnexplained { node, htlcs } => self.note_unexplained(*node, htlcs),
+            RecoveryCommand::AcceptLostKeys => restore.may_lack_keys = false,
             RecoveryCommand::NoteIssuers(issuers) => return restore.issuers.note(*issuers),
             RecoveryCommand::NoteRecoveryFile(replicas) => {
                 return restore.issuers.note_recovery_file(replicas);

@@ -19,6 +19,9 @@ const COMMAND_TAGS: Tags<CommandExtension> = &[
     (90, fields!(carries_holds)),
     (94, fields!(premise)),
     (96, fields!(is_provisional)),
+    (98, fields!(annotation)),
+    (100, fields!(pay_details)),
+    (102, fields!(event_types)),
 ];
 
 const DEFINITION_TAGS: Tags<DefinitionRecords> = &[

@@ -6,11 +6,13 @@
 //! | an invoice's [`OfferPayment`] | hexadecimal, in place of the payment request | in the archive and the journals, not in snapshots |
 //! | an outgoing payment's owner | its budget key | in the archive |
 //! | what a payee received | none | in the archive |
+//! | an invoice's annotation, and a payment's details | in [`LastField`], from feature level 15 on | never |
 
 use super::layout::fields;
-use super::layout::{DecodeError, TaggedFields, Tags, decode, encode};
+use super::layout::{DecodeError, TaggedFields, Tags, decode, encode, is_default};
 use crate::machine::model::archive::{ArchiveRecord, NewRecord, roll};
 use crate::machine::model::parts::{CustomRecords, Part};
+use crate::machine::model::payment::OutgoingPayment;
 use crate::machine::model::{Invoice, InvoiceKind, OfferPayment, PendingRecord};
 use crate::machine::restore::history::TermEntry;
 use crate::machine::restore::receipt::JournalRecord;
@@ -36,6 +38,62 @@ impl Part {
     }
 }
 
+/// The optional last field of a frozen layout. The first two variants are encoded like an `Option`.
+#[derive(Serialize, Deserialize)]
+enum LastField<T, More> {
+    None,
+    Some(T),
+    WithMore(Option<T>, More),
+}
+
+impl<'a, T, More: Default + PartialEq> LastField<&'a T, &'a More> {
+    fn of(last: Option<&'a T>, more: &'a More) -> Self {
+        if is_default(more) { last.map_or(Self::None, Self::Some) } else { Self::WithMore(last, more) }
+    }
+}
+
+impl<T, More: Default> LastField<T, More> {
+    fn split(self) -> (Option<T>, More) {
+        match self {
+            Self::None => (None, More::default()),
+            Self::Some(last) => (Some(last), More::default()),
+            Self::WithMore(last, more) => (last, more),
+        }
+    }
+}
+
+/// Implements the layout of [`OutgoingPayment`].
+macro_rules! payment_layout {
+    ($($field:ident),+) => {
+        impl Serialize for OutgoingPayment {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                ($(&self.$field,)+ LastField::of(self.end.as_ref(), &self.details)).serialize(serializer)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for OutgoingPayment {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let ($($field,)+ last) = Deserialize::deserialize(deserializer)?;
+                let (end, details) = LastField::split(last);
+                Ok(Self { $($field,)+ end, partial_msat: None, details })
+            }
+        }
+    };
+}
+
+payment_layout!(
+    hash,
+    id,
+    index,
+    root_key,
+    order,
+    amount_msat,
+    fee_limit_msat,
+    created_at_ms,
+    retry_until_ms,
+    attempts
+);
+
 /// Implements the layout of [`Invoice`], in which one string holds either the payment request or the offer payment.
 macro_rules! invoice_layout {
     ([$($before:ident),+], [$($after:ident),+]) => {
@@ -43,14 +101,16 @@ macro_rules! invoice_layout {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 let offer_payment = self.offer_payment.as_ref().map(|payment| hex::encode(payment.encode()));
                 let text = offer_payment.as_ref().unwrap_or(&self.payment_request);
-                (($(&self.$before),+), text, ($(&self.$after),+)).serialize(serializer)
+                let last = LastField::of(self.preimage.as_ref(), &self.annotation);
+                (($(&self.$before),+), text, ($(&self.$after),+), last).serialize(serializer)
             }
         }
 
         impl<'de> Deserialize<'de> for Invoice {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let (($($before),+), payment_request, ($($after),+)) = Deserialize::deserialize(deserializer)?;
-                let mut invoice = Self { $($before,)+ payment_request, offer_payment: None, $($after),+ };
+                let (($($before),+), payment_request, ($($after),+), last) = Deserialize::deserialize(deserializer)?;
+                let (preimage, annotation) = LastField::split(last);
+                let mut invoice = Self { $($before,)+ payment_request, offer_payment: None, $($after,)+ preimage, annotation };
                 if invoice.terms.kind == InvoiceKind::Stateless
                     && let Some(payment) = hex::decode(&invoice.payment_request).ok().and_then(|bytes| OfferPayment::decode(&bytes))
                 {
@@ -75,8 +135,7 @@ invoice_layout!(
         finalized_at_ms,
         attempt,
         set,
-        received_msat,
-        preimage
+        received_msat
     ]
 );
 

@@ -103,6 +103,9 @@ const TAGS: Tags<State> = &[
     (94, fields!(receiving.provisional)),
     (96, fields!(applications.missed_events)),
     (98, fields!(applications.spent_tokens)),
+    (100, fields!(applications.event_types)),
+    // A restore sets this at any feature level, so an older version may skip it.
+    (101, fields!(restore.may_lack_keys)),
 ];
 
 /// The reason why a snapshot cannot be decoded.

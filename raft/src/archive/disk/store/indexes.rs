@@ -72,7 +72,7 @@ impl IndexTables {
     fn check(&self, stored: &StoredRecord) -> Result<(), StoreError> {
         let (number, keys) = (stored.number, RecordKeys::of(&stored.record));
         let owned = OwnedKeys::of(&stored.record);
-        for hash in keys.hash.iter().chain(&owned.hash) {
+        for hash in keys.hash.iter().chain(&owned.hashes) {
             self.hashes.get(&hash_key(&digest_of(hash), number))?.ok_or_else(|| lost(number, "its hash"))?;
         }
         for htlc in &keys.htlcs {

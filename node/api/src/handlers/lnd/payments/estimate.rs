@@ -3,9 +3,9 @@
 //! LND answers for an invoice by sending HTLCs, which the payee can hold. It is therefore asked only for routes to nodes.
 
 use super::Call;
-use super::own::OwnInvoice;
 use crate::handlers::lnd::decode::decode;
 use crate::handlers::shared::context::Context;
+use crate::handlers::shared::payments::own::OwnInvoice;
 use crate::handlers::shared::view::best_tip;
 use mux_proto::lnrpc::{BlindedPaymentPath, HopHint, PayReq, PaymentFailureReason as Reason};
 use mux_proto::routerrpc::{RouteFeeRequest, RouteFeeResponse};

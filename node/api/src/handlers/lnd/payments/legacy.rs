@@ -1,9 +1,10 @@
 //! The payment calls of LND 0.20 and earlier, and the calls that send along a given route, which always fail.
 
-use super::order::{amount, hash_of};
 use super::send::{self, Sent, require_unpaid};
 use super::{Call, Updates, track};
 use crate::handlers::lnd::decode::decode;
+use crate::handlers::shared::payments::order::{amount, hash_of};
+use crate::handlers::shared::payments::outcome::{final_state, require_own};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use mux_proto::lnrpc::fee_limit::Limit;
@@ -51,9 +52,7 @@ pub(in crate::handlers::lnd) async fn send_payment_sync(
             return Ok(SendResponse { payment_error: format!("{NO_PATH}: {}", why.detail), ..response });
         }
         // Clients of this call often refund after any error, so it waits for a lost quorum to return.
-        Sent::Recorded(payment) => {
-            send::require_own(track::final_state(&call.context, *payment, false).await?)?
-        }
+        Sent::Recorded(payment) => require_own(final_state(&call.context, *payment, false).await?)?,
     };
     let shown = lnd_payment(&payment);
     if let Some(Outcome::Failed(failure)) = payment.outcome() {

@@ -6,7 +6,7 @@
 use super::Call;
 use super::estimate::{Query, RouteLimits, ask_paying_nodes};
 use super::legacy::{NO_PATH, fee_limit};
-use super::order::amount;
+use crate::handlers::shared::payments::order::amount;
 use crate::handlers::shared::view::best_tip;
 use mux_proto::lnrpc::{
     PayReq, PaymentFailureReason as Reason, QueryRoutesRequest, QueryRoutesResponse, Route,

@@ -1,17 +1,17 @@
 //! `SendPaymentV2`.
 
-use super::order::{hash_of, order};
 use super::track::{self, failed_payment};
-use super::unpayable::is_for_invoice;
 use super::{Call, Updates};
 use crate::handlers::lnd::decode::decode;
 use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::payments::order::{hash_of, order};
+use crate::handlers::shared::payments::outcome::{already_sent, audit, require_own};
+use crate::handlers::shared::payments::unpayable::is_for_invoice;
 use futures::{TryStreamExt as _, stream};
 use mux_proto::lnrpc::Payment;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{Failure, FailureReason, OutgoingPayment};
 use mux_raft::types::PaymentHash;
-use muxd_common::task;
 use muxd_replica::sending::records::{failure, lnd_reason};
 use muxd_replica::sending::{OpenCall, START_WITHIN, Started};
 use tokio::time::sleep_until;
@@ -59,27 +59,11 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
     crate::handlers::shared::context::record_payment_hash(&hash);
     match call.context.sender.start(order, deadline).await.map_err(ApiError::from)? {
         Started::Payment(payment) => {
-            audit(call, &payment);
+            audit(&call.context, &call.audit, &payment);
             Ok(Sent::Recorded(payment))
         }
         Started::Declined(why) => decline(call, Some(hash), why).await,
         blocked @ (Started::InFlight | Started::Paid) => Err(already_sent(&blocked)),
-    }
-}
-
-/// Logs a payment's start, because this replica may not live to see its end, and then that end, even if the caller has left.
-fn audit(call: &Call, payment: &OutgoingPayment) {
-    if payment.has_failed() {
-        return;
-    }
-    call.audit.log_payment(payment);
-    if payment.end.is_none() {
-        let (call, payment) = (call.clone(), payment.clone());
-        task::spawn(async move {
-            if let Ok(ended) = track::final_state(&call.context, payment, false).await {
-                call.audit.log_payment(&ended);
-            }
-        });
     }
 }
 
@@ -98,20 +82,6 @@ async fn decline(call: &Call, hash: Option<PaymentHash>, why: Failure) -> Result
         tracing::warn!(application, "failed an application's outgoing payment: {}", why.detail);
     }
     Ok(Sent::Declined(why))
-}
-
-/// Returns LND's error for a hash that another call has sent.
-fn already_sent(blocked: &Started) -> Status {
-    let is_paid = matches!(blocked, Started::Paid);
-    Status::already_exists(if is_paid { "invoice is already paid" } else { "payment is in transition" })
-}
-
-/// Returns LND's error for a paid hash if a node has reported too late that another client paid it.
-pub(super) fn require_own(payment: OutgoingPayment) -> Result<OutgoingPayment, Status> {
-    if payment.success().is_some_and(|paid| paid.is_foreign) {
-        return Err(already_sent(&Started::Paid));
-    }
-    Ok(payment)
 }
 
 /// Checks that a failure may be reported for this hash.

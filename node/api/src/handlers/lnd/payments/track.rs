@@ -6,6 +6,7 @@ use crate::handlers::lnd::view::seconds;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
 use crate::handlers::shared::payment_events::events;
+use crate::handlers::shared::payments::outcome::final_state;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::lnrpc::{Payment, PaymentFailureReason};
@@ -20,13 +21,8 @@ use muxd_replica::sending::{
     shows_only_state,
 };
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep_until;
 use tonic::Status;
-
-/// After this long, a waiting call checks the state only at [`SLOW_INTERVAL`], and no longer after every entry.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
-const SLOW_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn permission_denied() -> Status {
     Status::unknown("permission denied")
@@ -186,40 +182,6 @@ pub(super) fn updates(
     let last = last.boxed().shared();
     let progress = stream::iter(progress).flatten().map(Ok).take_until(last.clone());
     Updates::new(progress.chain(stream::once(last)))
-}
-
-/// Waits until a payment has ended. With `needs_quorum`, gives up if this replica loses its quorum.
-pub(super) async fn final_state(
-    context: &Context,
-    payment: OutgoingPayment,
-    needs_quorum: bool,
-) -> Result<OutgoingPayment, Status> {
-    if payment.end.is_some() {
-        return Ok(payment);
-    }
-    let (hash, index, started) = (payment.hash, payment.index, Instant::now());
-    let ended = async {
-        let mut applied = context.applied();
-        while context
-            .read_cluster(|state| state.sending.payments_with_hash(&hash).any(|open| open.index == index))
-        {
-            if started.elapsed() > SLOW_AFTER {
-                sleep(SLOW_INTERVAL).await;
-            }
-            // The context keeps the sender alive, so this cannot fail.
-            let _ = applied.changed().await;
-        }
-    };
-    let interrupted =
-        |why| Status::unavailable(format!("{why}; the payment continues: track it at another replica"));
-    tokio::select! {
-        biased;
-        () = ended => {}
-        () = context.stop.cancelled() => return Err(interrupted("this replica is shutting down")),
-        _ = context.quorum_lost(), if needs_quorum => return Err(interrupted("this replica has no quorum or is behind")),
-    }
-    let found = context.look_up(move |cell| cell.payment_at(index)).await?;
-    found.ok_or_else(|| interrupted("this replica was far behind"))
 }
 
 pub(in crate::handlers::lnd) async fn track_payments(

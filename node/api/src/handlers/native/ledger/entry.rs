@@ -3,11 +3,11 @@
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::books::ledger::{LedgerRow, RowKind};
-use mux_raft::machine::model::Invoice;
+use mux_raft::machine::model::{Annotation, Invoice, Recipient};
 use mux_raft::machine::sending::OutgoingPayment;
-use mux_raft::types::{LogTimeMs, PaymentHash};
-use muxd_common::input::foreign_invoice::ForeignInvoice;
+use mux_raft::types::{LogTimeMs, OfferId, PaymentHash};
 use muxd_replica::lnurl::Addresses;
+use muxd_replica::payout_causes::{description, payee};
 
 /// A page ends at the first of these limits. They keep a call short, and its response below gRPC's default of 4 MiB.
 const ENTRIES_PER_PAGE: usize = 1_000;
@@ -22,27 +22,50 @@ pub(super) struct Details {
     /// In hexadecimal, like the preimage.
     pub(super) payee: String,
     pub(super) preimage: String,
+    /// The offer that an outgoing payment paid. An incoming payment has it in its row.
+    pub(super) offer: Option<OfferId>,
+    pub(super) address: String,
+    pub(super) reference: String,
+    /// A JSON object, or empty.
+    pub(super) metadata: String,
 }
 
 impl Details {
     pub(super) fn of_invoice(invoice: &Invoice, addresses: &Addresses) -> Self {
-        let mut description = invoice.description.clone();
-        if description.is_empty() {
-            addresses.read(invoice).0.clone_into(&mut description);
+        // The description of an address's invoice is its payer's comment.
+        let (address, text) = addresses.read(invoice);
+        let (description, comment) = if address.is_empty() { (text, "") } else { (address, text) };
+        Self {
+            description: description.to_owned(),
+            payer_note: invoice.offer_payment.as_deref().map_or(comment, |paid| &paid.note).to_owned(),
+            address: address.to_owned(),
+            ..Self::of_annotation(invoice.annotation.as_deref())
         }
-        let payer_note = invoice.offer_payment.as_deref().map(|paid| paid.note.clone()).unwrap_or_default();
-        Self { description, payer_note, ..Self::default() }
     }
 
     fn of_payment(payment: &OutgoingPayment) -> Self {
-        let preimage = payment.success().map(|success| hex::encode(success.preimage.0)).unwrap_or_default();
-        let Ok(invoice) = ForeignInvoice::stored(&payment.order.payment_request) else {
-            return Self { preimage, ..Self::default() };
+        let (address, offer) = match payment.details.recipient.clone() {
+            Some(Recipient::Name(name)) => (name, None),
+            Some(Recipient::Offer(id)) => (String::new(), Some(id)),
+            None => Default::default(),
         };
-        let description = invoice.description().map(|text| text.as_inner().0.clone()).unwrap_or_default();
-        // With blinded paths, the key that signed the invoice is not a node's.
-        let payee = if invoice.blinded_paths.is_empty() { invoice.payee.to_string() } else { String::new() };
-        Self { description, payee, preimage, ..Self::default() }
+        Self {
+            description: description(payment)
+                .filter(|text| !text.is_empty())
+                .unwrap_or_else(|| address.clone()),
+            payee: payee(payment).map(|payee| payee.to_string()).unwrap_or_default(),
+            preimage: payment.success().map(|success| hex::encode(success.preimage.0)).unwrap_or_default(),
+            offer,
+            address,
+            ..Self::of_annotation(payment.annotation())
+        }
+    }
+
+    fn of_annotation(annotation: Option<&Annotation>) -> Self {
+        let Annotation { reference, metadata } = annotation.cloned().unwrap_or_default();
+        let metadata =
+            if metadata.is_empty() { String::new() } else { serde_json::json!(metadata).to_string() };
+        Self { reference, metadata, ..Self::default() }
     }
 }
 
@@ -63,7 +86,7 @@ pub(super) struct Page {
     pub(super) is_closed: bool,
     /// Whether the rows are from the state machine's ledger, rather than derived from events.
     pub(super) is_booked: bool,
-    /// The size of the entries' descriptions.
+    /// The size of the entries' long texts.
     bytes: usize,
 }
 
@@ -72,7 +95,7 @@ impl Page {
         if row.kind == RowKind::MissingParts {
             return self.add_gap(format!("a restore did not recover all parts of payment {}", row.hash));
         }
-        self.bytes += details.description.len();
+        self.bytes += details.description.len() + details.payer_note.len() + details.metadata.len();
         self.entries.push(Entry { row: Some(row), details });
     }
 

@@ -12,7 +12,7 @@ use muxd_common::time::format_ms;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const COLUMNS: [&str; 21] = [
+const COLUMNS: [&str; 24] = [
     "description",
     "time_utc",
     "kind",
@@ -34,6 +34,9 @@ const COLUMNS: [&str; 21] = [
     "on_chain",
     "payee",
     "preimage",
+    "lightning_address",
+    "reference",
+    "metadata",
 ];
 
 /// The number of columns in an export of events, which the ledger has not booked.
@@ -169,13 +172,18 @@ fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal, calendar: &Calendar) -> 
         Field::Identifier(row.map(|row| row.hash.to_string()).unwrap_or_default()),
         Field::Identifier(names.front_node_key.clone()),
         Field::Identifier(htlc.unwrap_or_default()),
-        Field::Identifier(offer.map(|(id, _)| id.to_string()).unwrap_or_default()),
+        Field::Identifier(
+            offer.map(|(id, _)| id).or(details.offer).map(|id| id.to_string()).unwrap_or_default(),
+        ),
         Field::Amount(offer.and_then(|(_, quantity)| quantity).unwrap_or(0).into()),
         Field::Text(&details.payer_note),
         mark(row.is_some_and(|row| row.is_internal)),
         mark(row.is_some_and(|row| row.is_on_chain)),
         Field::Identifier(details.payee.clone()),
         Field::Identifier(details.preimage.clone()),
+        Field::Text(&details.address),
+        Field::Text(&details.reference),
+        Field::Text(&details.metadata),
     ]
 }
 

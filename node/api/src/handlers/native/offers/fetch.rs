@@ -11,6 +11,7 @@ use muxd_offers::fetch::Fetch;
 use muxd_offers::offer::{self, ParsedOffer};
 use muxd_replica::offers::FetchFailure;
 use std::time::Duration;
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status};
 
@@ -36,22 +37,41 @@ pub(super) async fn fetch(
     let deadline = fetch_deadline(&request)?;
     let offer =
         offer::parse(&request.get_ref().offer).map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let (own, any) = (context.own_fetches.try_acquire(), context.all_fetches.try_acquire());
+    let _turn = take_turn(context, spending_key, deadline).await?;
+    Ok(from_offer(context, &offer, request.get_ref(), deadline).await?)
+}
+
+/// Waits for a caller's turn to fetch an invoice, which lasts until the result is dropped.
+pub(in crate::handlers::native) async fn take_turn(
+    context: &Context,
+    spending_key: Option<u64>,
+    deadline: Instant,
+) -> Result<[Option<SemaphorePermit<'_>>; 2], ApiError> {
+    let (own, any) = (context.own_fetches.try_acquire().ok(), context.all_fetches.try_acquire().ok());
     let is_guaranteed = FETCHES_MAX - context.own_fetches.available_permits() <= FETCHES_GUARANTEED;
     let quota = context.sender.quota(context.scope(), spending_key);
-    if own.is_err()
-        || (any.is_err() && !is_guaranteed)
+    if own.is_none()
+        || (any.is_none() && !is_guaranteed)
         || timeout_at(deadline, quota.pace_fetch()).await.is_err()
     {
         let why = format!(
             "this replica is fetching too many invoices: try again, with at most {FETCHES_MAX} calls at once"
         );
-        return Err(ApiError::TooMany(why).into());
+        return Err(ApiError::TooMany(why));
     }
-    let fetch = prepare(context, &offer, request.get_ref())?;
+    Ok([own, any])
+}
+
+pub(in crate::handlers::native) async fn from_offer(
+    context: &Context,
+    offer: &ParsedOffer,
+    request: &FetchInvoiceRequest,
+    deadline: Instant,
+) -> Result<FetchInvoiceResponse, ApiError> {
+    let fetch = prepare(context, offer, request)?;
     let messenger =
         context.offers.get().ok_or_else(|| api_error(FetchFailure::NoFrontNode(String::new())))?;
-    let fetched = if is_own(context, &offer) {
+    let fetched = if is_own(context, offer) {
         Box::pin(messenger.fetch_own(&fetch)).await
     } else {
         messenger.fetch(fetch, deadline).await
@@ -59,7 +79,7 @@ pub(super) async fn fetch(
     let (invoice, blinded) = fetched.map_err(api_error)?;
     record_payment_hash(&invoice.hash);
     let wrapper = wrap(&blinded, context.config.network, &invoice.description, &mut rand::rng());
-    let note = &request.get_ref().payer_note;
+    let note = &request.payer_note;
     Ok(FetchInvoiceResponse {
         hash: bytes(&invoice.hash.0),
         payment_request: wrapper.map_err(|error| ApiError::Precondition(error.explain(note)))?,

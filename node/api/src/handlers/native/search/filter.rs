@@ -1,12 +1,12 @@
 //! Matches invoices and outgoing payments against a text, an amount and a period.
 
-use crate::handlers::native::sending::description;
 use crate::handlers::shared::error::ApiError;
 use mux_raft::machine::cluster::clock::Calendar;
-use mux_raft::machine::model::Invoice;
+use mux_raft::machine::model::{Annotation, Invoice};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{LogTimeMs, Msat};
 use muxd_common::input::payment_request::without_prefix;
+use muxd_replica::payout_causes::description;
 use std::ops::Range;
 
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -69,6 +69,7 @@ impl Filter {
             && self.text.as_ref().is_none_or(|text| {
                 text.matches(&invoice.hash.0, &invoice.description)
                     || text.starts_request(&invoice.payment_request)
+                    || text.is_in(invoice.annotation.as_deref())
                     || invoice
                         .offer_payment
                         .as_ref()
@@ -82,6 +83,12 @@ impl Filter {
         self.matches_amount(&[payment.amount_msat, Msat(payment.amount_msat.0.saturating_add(fee_msat))])
             && self.text.as_ref().is_none_or(|text| {
                 text.starts_request(&payment.order.payment_request)
+                    || text.is_in(payment.annotation())
+                    || payment
+                        .details
+                        .recipient
+                        .as_ref()
+                        .is_some_and(|name| text.matches(&[], &name.to_string()))
                     || text.matches(&payment.hash.0, &description(payment).unwrap_or_default())
             })
     }
@@ -116,6 +123,12 @@ impl SearchText {
         let start = without_prefix(&self.0);
         start.len() >= REQUEST_CHARS_MIN
             && payment_request.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start))
+    }
+
+    fn is_in(&self, annotation: Option<&Annotation>) -> bool {
+        annotation.is_some_and(|one| {
+            one.metadata.values().chain([&one.reference]).any(|text| self.matches(&[], text))
+        })
     }
 
     fn matches(&self, id: &[u8], text: &str) -> bool {

@@ -64,11 +64,15 @@ pub(in crate::handlers) async fn scan(
     };
     let limit = page_size(request.limit);
     let (last, wanted) = (request.before_index.wrapping_sub(1), request.state());
-    let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight {
-        let mut events: Vec<_> = context.read_cluster(|state| {
-            let earlier = state.scoped(scope).payments_in_flight().filter(|payment| payment.index <= last);
-            earlier.map(|payment| (payment.index, payment.clone())).collect()
-        });
+    let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight || !request.reference.is_empty() {
+        let reference = request.reference.clone();
+        let all = if reference.is_empty() {
+            context.read_cluster(|state| state.scoped(scope).payments_in_flight().cloned().collect())
+        } else {
+            context.read_page(scope, false, move |cell| cell.payments_with_reference(&reference)).await??
+        };
+        let mut events =
+            Vec::from_iter(all.into_iter().filter(|one| one.index <= last).map(|one| (one.index, one)));
         events.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
         (events, false)
     } else {

@@ -3,12 +3,11 @@
 use crate::handlers::shared::availability;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::view::bytes;
-use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::mux::v1::{self, OutgoingPaymentState};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment};
 use mux_raft::types::{ApplicationId, PaymentHash};
-use muxd_replica::payout_causes::{payee, remedy};
+use muxd_replica::payout_causes::{description, payee, remedy};
 use muxd_replica::sending::payment_for;
 use std::collections::BTreeMap;
 
@@ -77,11 +76,6 @@ pub(super) fn state(payment: &OutgoingPayment) -> OutgoingPaymentState {
     }
 }
 
-pub(in crate::handlers) fn description(payment: &OutgoingPayment) -> Option<String> {
-    let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok()?;
-    Some(invoice.raw_invoice().description()?.as_inner().0.clone())
-}
-
 pub(super) fn payment(
     context: &Context,
     payment: &OutgoingPayment,
@@ -98,7 +92,13 @@ pub(super) fn payment(
     let budget_name = context
         .read_cluster(|state| state.sending.budgets().get(&root_key).map(|budget| budget.name.clone()));
     let calendar = context.calendar();
+    let details =
+        if context.scope().includes(payment.owner()) { payment.details.clone() } else { Default::default() };
+    let annotation = details.annotation.unwrap_or_default();
     v1::OutgoingPayment {
+        reference: annotation.reference,
+        metadata: annotation.metadata.into_iter().collect(),
+        recipient: details.recipient.map(|recipient| recipient.to_string()).unwrap_or_default(),
         hash: bytes(&payment.hash.0),
         index: payment.index,
         state: state(payment).into(),

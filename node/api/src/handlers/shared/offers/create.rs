@@ -2,10 +2,10 @@
 
 use super::registry;
 use super::view::{self, NO_PUBLIC_CHANNEL};
-use crate::handlers::shared::add_invoice::KEY_BYTES_MAX;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
 use crate::handlers::shared::hints;
+use crate::handlers::shared::identifiers::idempotency_key;
 use mux_proto::mux::v1::{CreateOfferRequest, CreateOfferResponse, Offer, OfferPath, OfferState};
 use mux_raft::machine::State;
 use mux_raft::machine::applications::ApplicationCommand;
@@ -73,17 +73,12 @@ pub(crate) async fn create(
 /// Takes the idempotency key from the metadata if the message has none, because REST clients put it there for invoices.
 pub(crate) fn with_header_key(call: Request<CreateOfferRequest>) -> Result<CreateOfferRequest, ApiError> {
     let (metadata, _, mut request) = call.into_parts();
-    if let Some(key) = metadata.get("idempotency-key").filter(|_| request.idempotency_key.is_empty()) {
-        let invalid = |_| ApiError::Invalid("idempotency-key: use only printable ASCII characters".into());
-        request.idempotency_key.push_str(key.to_str().map_err(invalid)?);
-    }
+    request.idempotency_key = idempotency_key(&request.idempotency_key, &metadata)?;
     Ok(request)
 }
 
 fn check_limits(request: &CreateOfferRequest) -> Result<(), ApiError> {
-    Err(ApiError::Invalid(if request.idempotency_key.len() > KEY_BYTES_MAX {
-        format!("idempotency_key is longer than {KEY_BYTES_MAX} bytes")
-    } else if request.front_nodes.len() > PATHS_MAX {
+    Err(ApiError::Invalid(if request.front_nodes.len() > PATHS_MAX {
         format!("front_nodes: an offer has at most {PATHS_MAX}")
     } else if request.expiry_seconds > EXPIRY_YEARS_MAX * 366 * 86_400 {
         format!(

@@ -22,6 +22,9 @@ impl State {
         if is_open(&receipt.invoice) && former.as_ref().is_some_and(is_open) {
             return Vec::new();
         }
+        if receipt.invoice.annotation.is_some() {
+            self.raise_to(SINCE.annotations);
+        }
         let mut step = Step::default();
         self.replace_invoice(&mut step, receipt, former);
         self.archiver(&mut step).archive_finished();

@@ -17,7 +17,7 @@ const PADDING_BLOCKS: u32 = 3;
 /// LND refuses a custom record below this type.
 const CUSTOM_TYPE_MIN: u64 = 65_536;
 
-pub(super) struct OwnInvoice {
+pub(crate) struct OwnInvoice {
     secret: PaymentSecret,
     terms: InvoiceTerms,
     offer: Option<OfferPayment>,
@@ -25,12 +25,12 @@ pub(super) struct OwnInvoice {
 
 impl OwnInvoice {
     /// For an invoice whose destination is the virtual node.
-    pub(super) fn with_secret(context: &Context, hash: &PaymentHash, secret: PaymentSecret) -> Option<Self> {
+    pub(crate) fn with_secret(context: &Context, hash: &PaymentHash, secret: PaymentSecret) -> Option<Self> {
         Some(Self { terms: context.keys.secrets().open(hash, &secret)?, secret, offer: None })
     }
 
     /// For the invoice of an offer, whose secret is in the last hop of each path.
-    pub(super) fn behind_paths(
+    pub(crate) fn behind_paths(
         context: &Context,
         hash: &PaymentHash,
         paths: &[BlindedPaymentPath],
@@ -48,12 +48,12 @@ impl OwnInvoice {
         Some(Self { offer: Some(offer), ..Self::with_secret(context, hash, secret)? })
     }
 
-    pub(super) fn owner(&self) -> Option<ApplicationId> {
+    pub(crate) fn owner(&self) -> Option<ApplicationId> {
         self.terms.owner(&self.secret)
     }
 
     /// Returns `None` if the request asks for a route, or has options that LND must refuse with its own error.
-    pub(super) fn claim(self, options: &SendPaymentRequest) -> Option<InvoiceClaim> {
+    pub(crate) fn claim(self, options: &SendPaymentRequest) -> Option<InvoiceClaim> {
         let Self { secret, terms, offer } = self;
         let blocks = u32::from(terms.min_final_cltv) + PADDING_BLOCKS;
         let mut records: Vec<_> =

@@ -9,13 +9,13 @@ use muxd_common::input::foreign_invoice::ForeignInvoice;
 const KEYSEND_RECORD: u64 = 5_482_373_484;
 
 /// Returns whether a request has a payment request, or the details of one.
-pub(super) fn is_for_invoice(request: &SendPaymentRequest) -> bool {
+pub(crate) fn is_for_invoice(request: &SendPaymentRequest) -> bool {
     let is_spontaneous = request.amp || request.dest_custom_records.contains_key(&KEYSEND_RECORD);
     !request.payment_request.is_empty() || !(request.dest.is_empty() || is_spontaneous)
 }
 
 /// Returns why the cluster does not send a payment, if it does not.
-pub(super) fn why_unpayable(
+pub(crate) fn why_unpayable(
     invoice: Option<&ForeignInvoice>,
     request: &SendPaymentRequest,
 ) -> Option<&'static str> {

@@ -1,10 +1,10 @@
 //! Validates a request to pay. The errors are LND's.
 
+use super::invoice::{expiry_s, parse};
 use super::own::OwnInvoice;
 use super::unpayable::why_unpayable;
-use crate::handlers::lnd::decode::{expiry_s, parse};
-use crate::handlers::lnd::error::bytes_32;
 use crate::handlers::shared::context::Context;
+use crate::handlers::shared::identifiers::bytes_32;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
@@ -20,7 +20,7 @@ use tonic::Status;
 const TIMEOUT_S_DEFAULT: u64 = 60;
 
 /// Returns the payment hash of a request, if it has a valid one.
-pub(super) fn hash_of(context: &Context, payment_request: &str, hash: &[u8]) -> Option<PaymentHash> {
+pub(crate) fn hash_of(context: &Context, payment_request: &str, hash: &[u8]) -> Option<PaymentHash> {
     parse(context.config.network, payment_request)
         .ok()
         .map(|invoice| invoice.hash)
@@ -28,7 +28,7 @@ pub(super) fn hash_of(context: &Context, payment_request: &str, hash: &[u8]) -> 
 }
 
 /// Converts an amount that is given in either unit. Applications pass the highest number to mean "no limit".
-pub(super) fn amount(sat: i64, msat: i64) -> Result<Msat, Status> {
+pub(crate) fn amount(sat: i64, msat: i64) -> Result<Msat, Status> {
     if sat != 0 && msat != 0 {
         return Err(Status::unknown("sat and msat arguments are mutually exclusive"));
     }
@@ -56,7 +56,7 @@ impl Terms {
         if let Some((field, _)) = details.into_iter().find(|(_, is_set)| *is_set) {
             return refuse(&format!("{field} and payment_request cannot appear together"));
         }
-        let invoice = parse(context.config.network, &request.payment_request)?;
+        let invoice = parse(context.config.network, &request.payment_request).map_err(Status::unknown)?;
         let valid_until_s =
             invoice.data.timestamp.as_unix_timestamp().cast_signed().saturating_add(expiry_s(&invoice));
         if u64::try_from(valid_until_s).is_ok_and(|until_s| until_s < context.wiring.clock.wall_ms() / 1_000)
@@ -83,9 +83,12 @@ impl Terms {
         // LND checks only the length, and then leaves a payment to an invalid key in flight.
         let payee = PublicKey::from_slice(&request.dest).ok().filter(|_| request.dest.len() == 33);
         let payee = payee.ok_or_else(|| Status::unknown("dest must be a node's public key of 33 bytes"))?;
-        let hash = PaymentHash(bytes_32("hash", &request.payment_hash)?);
+        let hash = PaymentHash(bytes_32("hash", &request.payment_hash).map_err(Status::unknown)?);
         let secret = Some(&request.payment_addr).filter(|secret| !secret.is_empty());
-        let secret = secret.map(|secret| bytes_32("payment_addr", secret).map(PaymentSecret)).transpose()?;
+        let secret = secret
+            .map(|secret| bytes_32("payment_addr", secret).map(PaymentSecret))
+            .transpose()
+            .map_err(Status::unknown)?;
         if amount_msat == Msat::ZERO {
             return Err(Status::unknown("amount must be specified"));
         }
@@ -118,7 +121,7 @@ fn details_of(request: SendPaymentRequest) -> SendPaymentRequest {
 }
 
 /// Validates a request to pay.
-pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentRequest) -> Result<Order, Status> {
+pub(crate) fn order(context: &Context, root_key: u64, request: SendPaymentRequest) -> Result<Order, Status> {
     let refuse = |text: &str| Err(Status::unknown(text));
     let fee_limit_msat = amount(request.fee_limit_sat, request.fee_limit_msat)?;
     let given = amount(request.amt, request.amt_msat)?;
@@ -182,5 +185,6 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
         options,
         destination,
         refusal,
+        details: Default::default(),
     })
 }
