@@ -3,6 +3,7 @@
 //!
 //! `scenario` runs the steps, `load` generates the payments, `failover` measures failover times, and `report` prints
 //! the result. With `--keep`, `sending` then grants a budget, and `console` serves the web console.
+//! `sandbox` starts a cluster for an application's tests instead.
 
 mod args;
 mod busy_machine;
@@ -11,12 +12,15 @@ mod examples;
 mod failover;
 mod load;
 mod report;
+mod sandbox;
 mod scenario;
 mod sending;
 mod shop;
 mod train;
 
-pub use args::{Arguments, Command, DemoOptions, InvoiceOptions, PayOptions, ShopOptions, TrainOptions};
+pub use args::{
+    Arguments, Command, DemoOptions, InvoiceOptions, PayOptions, RunOptions, ShopOptions, TrainOptions,
+};
 pub use failover::{ReplicaKill, failover_ms, percentile};
 pub use load::{LoadGenerator, LoadMix, LoadPaymentKind};
 
@@ -85,6 +89,7 @@ pub fn main(arguments: Arguments) -> ExitCode {
         }
         Some(Command::Muxcli { arguments }) => child::muxcli(arguments),
         Some(Command::Lndsim { arguments }) => child::lndsim(arguments),
+        Some(Command::Run(options)) => with_runtime(sandbox::run(options).boxed_local()),
         Some(Command::Pay(options)) => with_runtime(examples::pay(options).boxed_local()),
         Some(Command::Invoice(options)) => examples::invoice(&options),
         Some(Command::Shop(options)) => with_runtime(shop::run(options).boxed_local()),

@@ -52,6 +52,34 @@ impl Cluster {
         write_secret(&path, &baked.map_err(CallError::from)?.into_inner().macaroon)?;
         Ok(path)
     }
+
+    /// Adds the application `shop` with a budget and the privilege `webhooks`, and returns the path of its macaroon.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if `muxcli` cannot be run or fails.
+    pub async fn add_shop(&self) -> Result<PathBuf, ClusterError> {
+        let path = self.macaroon.with_file_name("shop.macaroon");
+        let save_to = format!("--save-to={}", path.display());
+        let add =
+            ["app", "add", "shop", "--per-payment=1000000sat", "--per-day=10000000sat", save_to.as_str()];
+        let grant = ["app", "set", "shop", "--grant=webhooks"];
+        for (macaroon, command) in
+            [(self.budget_admin_macaroon()?, &add[..]), (self.macaroon.clone(), &grant[..])]
+        {
+            // The flags override the caller's `MUXCLI_*` variables, which may name another cluster.
+            let mut arguments = vec![
+                format!("--rpc={}", self.replicas[0].grpc),
+                format!("--tls-cert={}", self.tls_cert.display()),
+                format!("--macaroon={}", macaroon.display()),
+            ];
+            arguments.extend(command.iter().copied().map(String::from));
+            let output = self.muxcli(0, &arguments).await?;
+            if !output.done() {
+                return Err(ClusterError::Refused(output.err));
+            }
+        }
+        Ok(path)
+    }
 }
 
 fn write_secret(path: &Path, content: &[u8]) -> std::io::Result<()> {

@@ -46,7 +46,9 @@ pub struct DemoOptions {
 /// Subcommands of the demo.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Pay an invoice of a cluster that `demo --keep` left running.
+    /// Start a sandbox for an application's tests: a cluster with simulated LND nodes, a budget and webhooks.
+    Run(RunOptions),
+    /// Pay an invoice of a cluster that `run` or `--keep` has started.
     Pay(PayOptions),
     /// Print an invoice of a node outside the cluster, which the simulated LND nodes can pay.
     Invoice(InvoiceOptions),
@@ -83,14 +85,29 @@ pub enum Command {
     },
 }
 
+/// Options of `demo run`.
+#[derive(Debug, Args)]
+pub struct RunOptions {
+    /// Keep data and logs in this directory instead of a temporary one. It must be empty or not exist.
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Run this command with the sandbox's environment variables, and exit with its exit code. Without a command, print
+    /// the variables and run until SIGINT or SIGTERM.
+    #[arg(last = true)]
+    pub command: Vec<OsString>,
+}
+
 /// Options of `demo pay`.
 #[derive(Debug, Args)]
 pub struct PayOptions {
     /// The BOLT 11 invoice to pay.
     pub invoice: String,
     /// Control address of a simulated LND to pay through; may be repeated.
-    #[arg(long, required = true, value_name = "IP:PORT")]
+    #[arg(long, required = true, value_name = "IP:PORT", env = "MUX_SANDBOX_LND", value_delimiter = ',')]
     pub lnd: Vec<SocketAddr>,
+    /// Send a wrong payment secret, so that the payment fails and the invoice stays open.
+    #[arg(long)]
+    pub fail: bool,
     /// Amount to pay, if the invoice does not specify one.
     #[arg(long, value_name = "MSAT")]
     pub amount_msat: Option<u64>,

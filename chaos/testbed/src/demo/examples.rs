@@ -1,9 +1,10 @@
-//! Example commands, `demo pay` and `demo invoice`, for a cluster that `demo --keep` left running.
+//! Example commands, `demo pay` and `demo invoice`, for a cluster that `demo --keep` or `demo run` has started.
 
 use super::{DemoError, InvoiceOptions, PayOptions, sending::SendingExample, shop::connect_payer};
 use crate::lndsim::payee::{ForeignInvoice, PayeeBehavior};
+use crate::payer::{PaymentDefect, PaymentPlan};
 use crate::progress::print_line;
-use crate::{cluster::Cluster, ledger::PaymentOutcome, payer::PaymentPlan, progress::ProgressLog};
+use crate::{cluster::Cluster, ledger::PaymentOutcome, progress::ProgressLog};
 use muxd_replica::macaroon::Standard;
 use std::process::ExitCode;
 
@@ -41,6 +42,9 @@ pub(super) async fn pay(options: PayOptions) -> Result<ExitCode, DemoError> {
     let payer = connect_payer(&options.lnd).await?;
     let mut plan = PaymentPlan::new("by hand", options.invoice, options.parts);
     plan.amount_msat = options.amount_msat;
+    if options.fail {
+        plan = plan.deviating(PaymentDefect::WrongSecret);
+    }
     let id = payer.pay(&plan).await?;
     let record = payer.ledger().payment(id);
     print_line(&serde_json::to_string_pretty(&record).map_err(std::io::Error::from)?);

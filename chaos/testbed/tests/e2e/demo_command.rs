@@ -152,6 +152,40 @@ async fn a_kept_demo_cluster_accepts_payments_until_sigterm_and_then_cleans_up()
     assert!(!kept.dir().exists(), "the temporary directory is removed");
 }
 
+/// Runs a command in the sandbox, and ends both after three minutes.
+async fn run_in_sandbox(command: &[&str]) -> Output {
+    let _permit = cluster_permit().await;
+    let mut sandbox = demo();
+    sandbox.args(["run", "--", "timeout", "180"]).args(command);
+    // The variables of another cluster must not affect the sandbox.
+    sandbox.env("MUXCLI_MACAROON", "missing.macaroon").stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = sandbox.stdin(Stdio::piped()).spawn().unwrap();
+    // `__muxcli` exits when its input closes.
+    let _input = child.stdin.take();
+    child.wait_with_output().unwrap()
+}
+
+#[tokio::test]
+async fn the_example_shop_sells_and_refunds_in_the_sandbox() {
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/shop/shop.py");
+    let output = run_in_sandbox(&["python3", example]).await;
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(text.matches("The refund failed").count(), 1, "{text}");
+    assert!(text.ends_with("received 21000000 msat, sent 21000000 msat, fees 1234 msat\n"), "{text}");
+}
+
+#[tokio::test]
+async fn the_sandbox_fails_a_payment_on_demand_and_returns_the_exit_code_of_its_command() {
+    let script = r#"
+        invoice=$("$MUX_SANDBOX" __muxcli invoice add 50sat | grep -o 'lnbcrt[0-9a-z]*' | head -n 1)
+        "$MUX_SANDBOX" pay --fail "$invoice"
+        [ $? = 1 ] && "$MUX_SANDBOX" pay "$invoice" && exit 7
+    "#;
+    let output = run_in_sandbox(&["sh", "-c", script]).await;
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+}
+
 #[tokio::test]
 async fn no_process_outlives_a_killed_demo() {
     let _permit = cluster_permit().await;

@@ -45,6 +45,7 @@ mod proxy;
 mod receiving;
 mod relayed_calls;
 mod remote_signer;
+mod shop;
 mod store;
 mod taproot;
 mod unattended;

@@ -2,19 +2,31 @@
 
 use super::json::MessageDescriptors;
 use super::table::{RestRoute, field_of, first_rules};
-use muxd_access::rpc::{RPCS, Verb};
+use muxd_access::rpc::{RPCS, Rpc, Verb};
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
 
-/// The RPCs that accept the `Idempotency-Key` header.
-const IDEMPOTENT: [&str; 2] = ["lnrpc.Lightning/AddInvoice", "invoicesrpc.Invoices/AddHoldInvoice"];
-
-/// Returns the OpenAPI document as JSON.
+/// Returns the OpenAPI document of all routes as JSON.
 pub(super) fn describe(messages: &MessageDescriptors) -> String {
+    let scope = "The part of LND's REST interface that replicas serve, and the JSON routes of mux.v1. \
+        Subscriptions return a stream with one JSON object per line.";
+    document(messages, first_rules(), env!("CARGO_PKG_VERSION"), scope).to_string()
+}
+
+fn rpc_of(rule: &RestRoute) -> Option<&'static Rpc> {
+    RPCS.iter().find(|rpc| rpc.name() == rule.call)
+}
+
+fn document(
+    messages: &MessageDescriptors,
+    rules: impl Iterator<Item = RestRoute>,
+    version: &str,
+    scope: &str,
+) -> Value {
     let mut paths = Map::new();
     let mut schemas = Schemas { messages, all: Map::new() };
-    for rule in first_rules() {
+    for rule in rules {
         let Some(method) = messages.method(rule.call) else { continue };
         let described = operation(&mut schemas, &rule, &method);
         let path = paths.entry(rule.template).or_insert_with(|| json!({}));
@@ -23,14 +35,12 @@ pub(super) fn describe(messages: &MessageDescriptors) -> String {
         }
     }
     schemas.all.insert("Error".to_owned(), error());
-    let document = json!({
+    json!({
         "openapi": "3.0.3",
         "info": {
             "title": "The multiplexer's REST interface",
-            "version": env!("CARGO_PKG_VERSION"),
-            "description": "The part of LND's REST interface that replicas serve, and the JSON routes of mux.v1. \
-                Bytes are base64 (in URLs: the URL-safe \
-                alphabet), 64-bit integers are strings. Subscriptions return a stream with one JSON object per line.",
+            "version": version,
+            "description": format!("{scope} Bytes are base64 (in URLs: the URL-safe alphabet), 64-bit integers are strings."),
         },
         "security": [{ "macaroon": [] }],
         "paths": paths,
@@ -51,8 +61,7 @@ pub(super) fn describe(messages: &MessageDescriptors) -> String {
                 },
             },
         },
-    });
-    document.to_string()
+    })
 }
 
 fn reference(name: &str) -> Value {
@@ -101,7 +110,7 @@ fn operation(schemas: &mut Schemas<'_>, rule: &RestRoute, method: &MethodDescrip
             let content = json!({ "application/json": { "schema": schema } });
             described.insert("requestBody".to_owned(), json!({ "content": content }));
         }
-        if RPCS.iter().any(|rpc| rpc.name() == rule.call && rpc.permissions.is_none()) {
+        if rpc_of(rule).is_some_and(|rpc| rpc.permissions.is_none()) {
             described.insert("security".to_owned(), json!([]));
         }
     }
@@ -128,11 +137,11 @@ fn parameters(schemas: &mut Schemas<'_>, rule: &RestRoute, method: &MethodDescri
             })
         })
         .collect();
-    if IDEMPOTENT.contains(&rule.call) {
+    if rpc_of(rule).is_some_and(|rpc| rpc.takes_idempotency_key()) {
         all.push(json!({
             "name": "Idempotency-Key",
             "in": "header",
-            "description": "Repeating a request with the same key returns the same invoice.",
+            "description": "Repeating a request with the same key returns the same invoice or payment.",
             "schema": { "type": "string" },
         }));
     }
@@ -231,4 +240,37 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let text =
         locations.filter(|place| place.path == path).find_map(|place| place.leading_comments.as_deref());
     text.unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rest::MESSAGES;
+    use mux_raft::machine::applications::Privilege;
+    use std::collections::BTreeSet;
+
+    fn is_for_applications(rule: &RestRoute) -> bool {
+        rule.call.starts_with("mux.v1.")
+            && !rule.call.starts_with("mux.v1.ConsoleService/")
+            && rpc_of(rule).unwrap().applications.permits(&BTreeSet::from([Privilege::Webhooks]))
+    }
+
+    #[test]
+    fn the_committed_openapi_file_describes_the_calls_of_applications() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/shop/openapi.json");
+        let scope = "The JSON routes of mux.v1 that an application may call.";
+        let current = document(&MESSAGES, first_rules().filter(is_for_applications), "1", scope);
+        assert_eq!(current["paths"]["/mux/v1/pay"]["post"]["parameters"][0]["name"], "Idempotency-Key");
+        for other in ["/v1/invoices", "/mux/v1/login", "/mux/v1/backup", "/mux/v1/firewall/rules"] {
+            assert!(current["paths"].get(other).is_none(), "{other}");
+        }
+        if std::env::var_os("MUX_WRITE_OPENAPI").is_some() {
+            std::fs::write(path, format!("{current:#}\n")).unwrap();
+        }
+        let committed: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+        assert!(
+            committed == current,
+            "openapi.json is outdated; regenerate it with: MUX_WRITE_OPENAPI=1 cargo test -p muxd-api openapi"
+        );
+    }
 }
