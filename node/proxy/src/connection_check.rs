@@ -16,17 +16,27 @@ const BAKE_REMEDY: &str = "bake it on this node with `muxd setup --dir DIR`, whe
 /// # Errors
 /// A message with the problem and the remedy.
 pub async fn check_connection(config: &ProxyConfig) -> anyhow::Result<Vec<String>> {
+    let check_flags = |info: &GetInfoResponse| {
+        if config.cluster.is_some() {
+            return check_front_node(info);
+        }
+        if info.require_htlc_interceptor { Ok(()) } else { Err(Refusal::InterceptorNotRequired.into()) }
+    };
+    Box::pin(check_access(config, check_flags)).await
+}
+
+/// Checks the proxy's address, certificate and macaroons, and returns warnings. Only `check_flags` checks LND's flags.
+pub(super) async fn check_access(
+    config: &ProxyConfig,
+    check_flags: impl FnOnce(&GetInfoResponse) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<String>> {
     if let Some(cln) = &config.lnd.cln {
         return muxd_cln::backend::check_plugin(&cln.socket).await.map(|()| Vec::new());
     }
     let dialer = config.dialer(config.lnd.address.clone());
     let client = Box::pin(dialer.connect_authorized()).await.map_err(explain)?;
     let info = client.checked_info().await.map_err(explain)?;
-    if config.cluster.is_some() {
-        check_front_node(&info)?;
-    } else if !info.require_htlc_interceptor {
-        bail!(Refusal::InterceptorNotRequired);
-    }
+    check_flags(&info)?;
     let too_old = NodeRelease::of(&info.version).check().err();
     let mut warnings = Vec::from_iter(too_old.map(|error| format!("{error:#}")));
     let mut macaroons = vec![("lnd.macaroon", &config.lnd.macaroon, PROXY)];
@@ -52,13 +62,19 @@ pub async fn check_connection(config: &ProxyConfig) -> anyhow::Result<Vec<String
     Ok(warnings)
 }
 
-/// Makes the checks that a replica will make, and returns the node's identity. The error names both flags if both are
-/// missing, so that one restart is enough.
-pub(super) fn check_front_node(info: &GetInfoResponse) -> anyhow::Result<(NodePubkey, Network)> {
-    let pubkey = info.identity_pubkey.parse::<NodePubkey>()?;
-    let network = info.chains.first().map_or("", |chain| chain.network.as_str());
-    match gate::check(info, &pubkey, network, "") {
-        Ok(()) => Ok((pubkey, network.parse::<Network>()?)),
+/// Returns the node's key and network.
+pub(super) fn identity(info: &GetInfoResponse) -> anyhow::Result<(NodePubkey, Network)> {
+    Ok((info.identity_pubkey.parse::<NodePubkey>()?, network_name(info).parse::<Network>()?))
+}
+
+fn network_name(info: &GetInfoResponse) -> &str {
+    info.chains.first().map_or("", |chain| chain.network.as_str())
+}
+
+/// Makes the checks that a replica will make. The error names both flags if both are missing, so that one restart is enough.
+fn check_front_node(info: &GetInfoResponse) -> anyhow::Result<()> {
+    match gate::check(info, &identity(info)?.0, network_name(info), "") {
+        Ok(()) => Ok(()),
         Err(Refusal::InterceptorNotRequired) if !info.store_final_htlc_resolutions => Err(anyhow!(
             "LND runs without --requireinterceptor and --store-final-htlc-resolutions: add both to its flags or \
                  to lnd.conf, and restart it"

@@ -25,7 +25,7 @@ mod tests;
 pub use options::SetupOptions;
 
 use crate::config::ProxyConfig;
-use crate::connection_check::check_connection;
+use crate::connection_check::check_access;
 use crate::left_journal::SETUP_RECORD;
 use anyhow::{Context as _, anyhow, bail};
 use document::Document;
@@ -65,6 +65,8 @@ pub struct SetupOutcome {
     pub is_paying: bool,
     /// Whether Core Lightning has yet to load the plugin.
     pub needs_node_restart: bool,
+    /// The instruction to restart LND, with all lines that `lnd.conf` lacks.
+    pub lnd_restart: Option<String>,
 }
 
 /// Creates or updates the proxy's files, and the node's join file in `join_dir`.
@@ -111,7 +113,8 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
             true
         }
         _ => {
-            let checked = Box::pin(check_connection(&config)).await;
+            // The proxy and the replicas refuse an LND until it has restarted with the required flags.
+            let checked = Box::pin(check_access(&config, |_| Ok(()))).await;
             warnings.extend(checked.map_err(|why| files::at(&document.path, why))?);
             false
         }
@@ -143,6 +146,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> anyhow::Result<S
         written: files.written,
         warnings: warnings.into_iter().chain(peer_warning).chain(node.warnings()).collect(),
         needs_node_restart,
+        lnd_restart: node.lnd_restart(),
     })
 }
 

@@ -63,13 +63,20 @@ async fn the_getting_started_guide_succeeds_on_separate_machines(backend: Backen
 async fn follow_guide(backend: Backend, section: &str) {
     let page = Page::read(GUIDE);
     assert!(page.commands(section).len() <= 10);
-    let network = Box::pin(start_nodes(backend, &page)).await;
+    let network = Box::pin(start_nodes(backend, "")).await;
     let mut reader = Reader::new(network, page, section == ONE_MACHINE).await;
 
     // The first command for sending comes before all others.
     let mut sending = reader.page.commands(SEND);
-    reader.enter(sending.remove(0)).await;
-    let invoice = reader.follow(section).await;
+    let report = reader.enter(sending.remove(0)).await;
+    let mut invoice = String::new();
+    for command in reader.page.commands(section) {
+        let starts_proxy = command.line.starts_with("muxd setup --alias alice ");
+        invoice = Box::pin(reader.enter(command)).await;
+        if starts_proxy {
+            Box::pin(restart_once(&mut reader, &report)).await;
+        }
+    }
     reader.pay(&invoice, "alice").await;
     reader.receive_through("bob").await;
 
@@ -102,8 +109,28 @@ async fn follow_guide(backend: Backend, section: &str) {
     Box::pin(reader.end()).await;
 }
 
-/// Starts the nodes, each with a channel from the payer that has liquidity in both directions.
-async fn start_nodes(backend: Backend, page: &Page) -> Network {
+/// Restarts alice with the lines in the report of `muxd setup`, and asserts that the node needs no second restart.
+async fn restart_once(reader: &mut Reader, report: &str) {
+    reader.network.step("alice restarts next to its running proxy");
+    assert!(!reader.lnd("alice").info().await.require_htlc_interceptor);
+    let from_first = report.lines().skip_while(|line| line.trim() != "[Application Options]");
+    let lines: Vec<_> = from_first.map_while(|line| line.strip_prefix("     ")).collect();
+    for line in reader.page.lnd_conf().lines().filter(|line| !line.is_empty()) {
+        assert!(lines.contains(&line), "{line} is missing:\n{report}");
+    }
+    fs::write(reader.network.dir.0.path().join("alice/lnd.conf"), lines.join("\n") + "\n").unwrap();
+    let at = reader.index_of("alice");
+    reader.network.fronts[at].restart().await;
+    reader.network.wait_channels().await;
+
+    let again = Command { machine: "alice".to_owned(), line: "muxd setup --lnd-dir ~/.lnd".to_owned() };
+    let report = Box::pin(reader.enter(again)).await;
+    assert!(report.contains("all files are up to date"), "{report}");
+    assert!(!report.contains("=true") && !report.contains("num-restricted-slots"), "{report}");
+}
+
+/// Starts the nodes, each with a channel from the payer that has liquidity in both directions. `lnd_conf` is for alice and bob.
+async fn start_nodes(backend: Backend, lnd_conf: &str) -> Network {
     let of_lnd = backend.of_peers();
     let mut network = Network::without_channels(of_lnd, (&["payer"], PAYER), (&["carol"], &[])).await;
     // The guide creates its own cluster.
@@ -117,7 +144,7 @@ async fn start_nodes(backend: Backend, page: &Page) -> Network {
             network.cln_fronts.push(cln);
         } else {
             fs::create_dir(dir.join(name)).unwrap();
-            fs::write(dir.join(name).join("lnd.conf"), page.lnd_conf()).unwrap();
+            fs::write(dir.join(name).join("lnd.conf"), lnd_conf).unwrap();
             let lnd = Lnd::start(of_lnd, &dir, name, &network.fronts_chain, &[]).await;
             network.fronts.push(lnd);
         }

@@ -6,6 +6,7 @@ mod journal;
 mod onion_messages;
 mod reloads;
 mod revoking;
+mod setup;
 mod standby;
 
 use crate::support::{

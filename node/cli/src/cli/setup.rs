@@ -78,6 +78,7 @@ fn next_steps(outcome: &SetupOutcome, starts_proxy: bool) -> Vec<String> {
             None => format!("Start the proxy:\n     muxd proxy --config {config}"),
         });
     }
+    steps.extend(outcome.lnd_restart.clone());
     if outcome.written.contains(&outcome.join_file) {
         steps.push(format!(
             "Give {join} to the cluster, and keep it secret. For a new cluster, with one --join for each node:\n     \

@@ -13,9 +13,21 @@ use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd, Refusal, Tl
 use std::path::Path;
 use std::sync::Arc;
 
+/// The lines of `lnd.conf` for a front node.
+const FRONT_NODE_LINES: [&str; 6] = [
+    "[Application Options]",
+    "requireinterceptor=true",
+    "store-final-htlc-resolutions=true",
+    "[grpc]",
+    "grpc.server-ping-time=5s",
+    "grpc.server-ping-timeout=5s",
+];
+
 pub(super) struct Lnd {
     pub(super) conf: LndConf,
     pub(super) offers: OfferSettings,
+    /// Whether LND runs with the flags that a cluster requires.
+    has_flags: bool,
     admin: LndClient,
 }
 
@@ -32,12 +44,32 @@ impl Lnd {
         let admin = admin.map_err(|error| with_notes(&explain(error), &conf.notes, flags))?;
         let info = admin.checked_info().await.map_err(explain)?;
         let offers = Box::pin(OfferSettings::read(&admin, &info)).await;
-        Ok((Self { conf, offers, admin }, info))
+        let has_flags = info.require_htlc_interceptor && info.store_final_htlc_resolutions;
+        Ok((Self { conf, offers, has_flags, admin }, info))
+    }
+
+    /// Returns the instruction to restart LND, with all lines that `lnd.conf` lacks, unless it lacks none.
+    pub(super) fn restart_step(&self) -> Option<String> {
+        let mut lines = if self.has_flags {
+            vec!["Only if you want BOLT 12 offers, append these lines to lnd.conf, and restart LND:"]
+        } else {
+            let step = "Once the proxy is running, append these lines to lnd.conf, and restart LND. The cluster refuses \
+                        the node until then.\n   Afterwards, LND forwards HTLCs only while the proxy is running.";
+            [step].into_iter().chain(FRONT_NODE_LINES).collect()
+        };
+        if !self.offers.lines.is_empty() {
+            lines.push("; For BOLT 12 offers (docs/setup.md#offers):");
+            lines.extend(self.offers.lines.iter().map(String::as_str));
+        }
+        (lines.len() > 1).then(|| lines.join("\n     "))
     }
 
     /// Returns what the operator should change before creating offers. `macaroon` is the proxy's.
     pub(super) async fn offer_advice(&self, macaroon: &Path) -> anyhow::Result<Vec<String>> {
-        let (mut advice, file) = (self.offers.advice.clone(), read_or_empty(macaroon)?);
+        let (mut advice, file) = (Vec::new(), read_or_empty(macaroon)?);
+        if !self.offers.lines.is_empty() {
+            advice.push("restart LND with the lines for offers below".to_owned());
+        }
         if !self.suits(&encoded::macaroon(&file), OFFERS).await.map_err(explain)? {
             advice
                 .push("name a new file as lnd.macaroon in proxy.toml, and run this command again".to_owned());

@@ -5,7 +5,7 @@ use super::cln::Cln;
 use super::document::Document;
 use super::files::{absolute, at};
 use super::lnd::Lnd;
-use crate::connection_check::check_front_node;
+use crate::connection_check::identity;
 use crate::left_journal::has_journal;
 use crate::peer_address;
 use anyhow::anyhow;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 const LND_DIRS: [&str; 2] = ["~/.lnd", "/var/lib/lnd"];
 const CLN_DIRS: [&str; 2] = ["~/.lightning", "/var/lib/lightning"];
 
-/// A running node whose flags suit a cluster.
+/// A running node. An LND may still lack the flags that a cluster needs.
 pub(super) struct Node {
     pub(super) pubkey: NodePubkey,
     pub(super) alias: String,
@@ -48,7 +48,7 @@ impl Node {
         match kind {
             NodeKind::Lnd => {
                 let (lnd, info) = Box::pin(Lnd::connect(&dir, &options.lnd_option)).await?;
-                let ((pubkey, network), ports) = (check_front_node(&info)?, lnd.conf.ports.clone());
+                let ((pubkey, network), ports) = (identity(&info)?, lnd.conf.ports.clone());
                 Ok(Self {
                     pubkey,
                     release: NodeRelease::of(&info.version),
@@ -133,6 +133,12 @@ impl Node {
             return None;
         }
         config.set("lnd", "peer_address", address).err().map(|error| format!("{error:#}"))
+    }
+
+    /// Returns the instruction to restart LND with other options, if it needs any.
+    pub(super) fn lnd_restart(&self) -> Option<String> {
+        let Backend::Lnd(lnd) = &self.backend else { return None };
+        lnd.restart_step()
     }
 
     /// Returns what the operator should change before creating offers. `macaroon` is the proxy's.

@@ -10,29 +10,25 @@ use std::collections::HashMap;
 /// LND's default for `num-restricted-slots`.
 const DEFAULT_SLOTS: u64 = 100;
 
-const ADD_RELAY_ALL: &str =
-    "add protocol.onion-msg-relay-all=true to the section [protocol] of lnd.conf, and restart LND";
-
 /// The proxy has no channel, so it would share that one allowance with all strangers.
-const REPLACE_FREEBIE: &str = "replace protocol.onion-msg-freebie-kbps and protocol.onion-msg-freebie-burst-bytes with \
-    protocol.onion-msg-relay-all=true in lnd.conf, and restart LND, which does not start with both";
+const REMOVE_FREEBIE: &str = "; Remove protocol.onion-msg-freebie-kbps and protocol.onion-msg-freebie-burst-bytes, or LND does not start.";
 
 #[derive(Debug)]
 pub(super) struct OfferSettings {
     /// The address at which this machine reaches LND's port for peers.
     pub(super) peer_address: Option<String>,
-    /// What the operator should change before creating offers.
-    pub(super) advice: Vec<String>,
+    /// The lines to append to `lnd.conf` before creating offers. Other changes to it are comments.
+    pub(super) lines: Vec<String>,
 }
 
 impl OfferSettings {
     /// Asks LND for its options, because they may be flags, and `lnd.conf` may have changed since its start.
     pub(super) async fn read(admin: &LndClient, info: &GetInfoResponse) -> Self {
-        let only = |advice: String| Self { peer_address: None, advice: vec![advice] };
         match admin.relay::<_, GetDebugInfoResponse>("/lnrpc.Lightning/GetDebugInfo", ()).await {
             Ok(debug) => Self::of(&debug.config, !info.uris.is_empty()),
             Err(error) => {
-                only(format!("check the options in docs/setup.md, which LND did not report ({error})"))
+                let line = format!("; Check the options on that page, which LND did not report ({error}).");
+                Self { peer_address: None, lines: vec![line] }
             }
         }
     }
@@ -40,26 +36,24 @@ impl OfferSettings {
     fn of(options: &HashMap<String, String>, is_announced: bool) -> Self {
         let value = |key: &str| options.get(key).map_or("", String::as_str);
         let has_freebie = value("protocol.onion-msg-freebie-kbps").parse::<u64>().is_ok_and(|kbps| kbps > 0);
+        let lacks_relay_all = value("protocol.onion-msg-relay-all") == "false";
+        let lacks_slots =
+            value("num-restricted-slots").parse::<u64>().is_ok_and(|slots| slots <= DEFAULT_SLOTS);
         let findings = [
-            (value("nolisten") == "true", "remove nolisten, because the proxy connects as a peer"),
-            (value("protocol.no-onion-messages") == "true", "remove protocol.no-onion-messages"),
-            (value("protocol.no-route-blinding") == "true", "remove protocol.no-route-blinding"),
-            (
-                value("protocol.onion-msg-relay-all") != "true",
-                if has_freebie { REPLACE_FREEBIE } else { ADD_RELAY_ALL },
-            ),
-            (
-                value("num-restricted-slots").parse::<u64>().is_ok_and(|slots| slots <= DEFAULT_SLOTS),
-                "raise num-restricted-slots in [Application Options], for example to 1000, because the proxy and \
-                 payers share these connections",
-            ),
-            (!is_announced, "set externalip in [Application Options], so that payers can connect"),
+            (lacks_slots, "[Application Options]"),
+            (lacks_slots, "num-restricted-slots=1000"),
+            (lacks_relay_all, "[protocol]"),
+            (lacks_relay_all, "protocol.onion-msg-relay-all=true"),
+            (lacks_relay_all && has_freebie, REMOVE_FREEBIE),
+            (value("nolisten") == "true", "; Remove nolisten, because the proxy connects as a peer."),
+            (value("protocol.no-onion-messages") == "true", "; Remove protocol.no-onion-messages."),
+            (value("protocol.no-route-blinding") == "true", "; Remove protocol.no-route-blinding."),
+            (!is_announced, "; Set externalip in [Application Options], so that payers can connect."),
         ];
-        let advice =
-            findings.into_iter().filter(|(applies, _)| *applies).map(|(_, advice)| advice.to_owned());
+        let lines = findings.into_iter().filter(|(applies, _)| *applies).map(|(_, line)| line.to_owned());
         Self {
             peer_address: peer_address(value("listen")).map(|address| address.to_string()),
-            advice: advice.collect(),
+            lines: lines.collect(),
         }
     }
 }
@@ -91,7 +85,7 @@ mod tests {
         let advice = |change: (&str, &str), is_announced| {
             let options = [("protocol.onion-msg-relay-all", "true"), ("num-restricted-slots", "500"), change];
             let options = options.map(|(key, value)| (key.to_owned(), value.to_owned()));
-            OfferSettings::of(&HashMap::from(options), is_announced).advice
+            OfferSettings::of(&HashMap::from(options), is_announced).lines
         };
         assert!(advice(("nolisten", "false"), true).is_empty());
         assert!(advice(("nolisten", "false"), false)[0].contains("externalip in [Application Options]"));
@@ -103,15 +97,18 @@ mod tests {
             ("protocol.onion-msg-relay-all", "false"),
             ("num-restricted-slots", "100"),
         ] {
-            assert!(matches!(&advice(change, true)[..], [one] if one.contains(change.0)), "{change:?}");
+            assert!(advice(change, true).last().unwrap().contains(change.0), "{change:?}");
         }
     }
 
     #[test]
     fn the_advice_to_relay_all_messages_removes_the_options_that_exclude_it() {
-        for (kbps, expected) in [("0", ADD_RELAY_ALL), ("64", REPLACE_FREEBIE)] {
-            let options = HashMap::from([("protocol.onion-msg-freebie-kbps".to_owned(), kbps.to_owned())]);
-            assert_eq!(OfferSettings::of(&options, true).advice, [expected]);
+        let expected = ["[protocol]", "protocol.onion-msg-relay-all=true", REMOVE_FREEBIE];
+        for (kbps, count) in [("0", 2), ("64", 3)] {
+            let options =
+                [("protocol.onion-msg-relay-all", "false"), ("protocol.onion-msg-freebie-kbps", kbps)];
+            let options = options.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            assert_eq!(OfferSettings::of(&HashMap::from(options), true).lines, expected[..count]);
         }
     }
 

@@ -2,7 +2,7 @@ use futures::future::BoxFuture;
 use muxd_common::backoff::BackoffPolicy;
 use muxd_front_node::{LndClient, LndError, LocalLnd, Refusal};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The delay before retrying a failed connection or call to LND.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
@@ -36,7 +36,13 @@ pub(super) fn connect(
         }
         asks?;
         if lacked_interceptor_flag && !client.checked_info().await?.require_htlc_interceptor {
-            sleep(UNUSABLE_RETRY).await;
+            // A restart ends the wait, because LND may then fail forwards until the proxy holds the slot.
+            let until_down = async {
+                while client.require_active().await.is_ok() {
+                    sleep(RETRY).await;
+                }
+            };
+            let _ = timeout(UNUSABLE_RETRY, Box::pin(until_down)).await;
             return Err(Refusal::InterceptorNotRequired.into());
         }
         Ok(client)

@@ -2,14 +2,14 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use mux_proto::lnrpc::{
-    AddInvoiceResponse, ChanInfoRequest, ChannelCloseUpdate, ChannelEdge, ChannelEventSubscription,
-    ChannelEventUpdate, CheckMacPermRequest, CheckMacPermResponse, CloseChannelRequest, CloseStatusUpdate,
-    ClosedChannelsRequest, ClosedChannelsResponse, GetInfoRequest, GetInfoResponse, Invoice, LightningNode,
-    ListChannelsRequest, ListChannelsResponse, ListMacaroonIDsRequest, ListMacaroonIDsResponse,
-    ListPaymentsRequest, ListPaymentsResponse, ListPeersRequest, ListPeersResponse,
-    LookupHtlcResolutionRequest, LookupHtlcResolutionResponse, NodeInfo, NodeInfoRequest,
-    PendingChannelsRequest, PendingChannelsResponse, PendingUpdate, close_status_update::Update,
-    lightning_server::Lightning,
+    AddInvoiceResponse, BakeMacaroonRequest, BakeMacaroonResponse, ChanInfoRequest, ChannelCloseUpdate,
+    ChannelEdge, ChannelEventSubscription, ChannelEventUpdate, CheckMacPermRequest, CheckMacPermResponse,
+    CloseChannelRequest, CloseStatusUpdate, ClosedChannelsRequest, ClosedChannelsResponse, GetInfoRequest,
+    GetInfoResponse, Invoice, LightningNode, ListChannelsRequest, ListChannelsResponse,
+    ListMacaroonIDsRequest, ListMacaroonIDsResponse, ListPaymentsRequest, ListPaymentsResponse,
+    ListPeersRequest, ListPeersResponse, LookupHtlcResolutionRequest, LookupHtlcResolutionResponse, NodeInfo,
+    NodeInfoRequest, PendingChannelsRequest, PendingChannelsResponse, PendingUpdate,
+    close_status_update::Update, lightning_server::Lightning,
 };
 use mux_raft::types::Preimage;
 use tokio::sync::mpsc;
@@ -109,6 +109,13 @@ impl Lightning for NodeService {
     ) -> RpcResult<ClosedChannelsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ClosedChannels")?;
         Ok(Response::new(self.node.read(|core| core.closed_channels(*request.get_ref()))))
+    }
+
+    async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> RpcResult<BakeMacaroonResponse> {
+        guard::check(&self.node, &request, "/lnrpc.Lightning/BakeMacaroon")?;
+        let uris = request.into_inner().permissions.into_iter().map(|permission| permission.action);
+        let macaroon = hex::encode(self.node.macaroons.bake(uris.collect()));
+        Ok(Response::new(BakeMacaroonResponse { macaroon }))
     }
 
     async fn check_macaroon_permissions(

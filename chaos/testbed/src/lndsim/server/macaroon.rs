@@ -24,6 +24,8 @@ pub(super) struct Macaroons {
     pub(super) admin: Vec<u8>,
     pub(super) paying: Vec<u8>,
     limited: Vec<u8>,
+    /// The macaroons from `BakeMacaroon`, each with the calls that it permits. They end with the process.
+    baked: Mutex<Vec<(Vec<u8>, Vec<String>)>>,
     /// `--no-macaroons`: authentication is disabled.
     pub(super) are_off: bool,
     /// The URI prefix of the calls for which the admin macaroon is refused, and the error text.
@@ -45,6 +47,7 @@ impl Macaroons {
             admin: load(ADMIN_FILE)?,
             limited: load(LIMITED_FILE)?,
             paying: load(PAYING_FILE)?,
+            baked: Mutex::default(),
             are_off: false,
             admin_refusal: Mutex::default(),
         })
@@ -56,9 +59,17 @@ impl Macaroons {
             admin: new(&mut random),
             limited: new(&mut random),
             paying: new(&mut random),
+            baked: Mutex::default(),
             are_off: false,
             admin_refusal: Mutex::default(),
         }
+    }
+
+    /// Returns a new macaroon that permits exactly these calls.
+    pub(super) fn bake(&self, uris: Vec<String>) -> Vec<u8> {
+        let macaroon = new(&mut rand::rng());
+        self.baked.lock().push((macaroon.clone(), uris));
+        macaroon
     }
 
     /// Checks a request's macaroon as LND does (macaroons/service.go and its libraries). The errors are plain Go
@@ -87,10 +98,11 @@ impl Macaroons {
         {
             return Err(text.to_owned());
         }
-        let pays = PAYING_ONLY.contains(&uri);
+        let (pays, baked) = (PAYING_ONLY.contains(&uri), self.baked.lock());
         let (conditions, permits) =
             [(&self.admin, !pays), (&self.limited, !pays && uri != ADMIN_ONLY), (&self.paying, pays)]
                 .into_iter()
+                .chain(baked.iter().map(|(macaroon, uris)| (macaroon, uris.iter().any(|one| one == uri))))
                 .find_map(|(original, permits)| Some((caveats::added_to(original, bytes)?, permits)))
                 .ok_or("verification failed: signature mismatch after caveat verification")?;
         conditions.into_iter().try_for_each(|condition| caveats::check(condition, now_ms))?;

@@ -48,7 +48,7 @@ async fn the_routine_jobs_meet_their_targets_under_payments(backend: Backend) {
 
 async fn receive_first_payment(backend: Backend) -> Reader {
     let page = Page::read(GUIDE);
-    let network = Box::pin(start_nodes(backend, &page)).await;
+    let network = Box::pin(start_nodes(backend, page.lnd_conf())).await;
     let mut reader = Box::pin(Reader::new(network, page, false)).await;
     reader.machines.install_lncli(backend.network);
 

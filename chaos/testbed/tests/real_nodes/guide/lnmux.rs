@@ -18,7 +18,7 @@ scenario!([lnd_0_22_bbolt]: the_migration_from_lnmux_keeps_every_invoice_payable
 async fn the_migration_from_lnmux_keeps_every_invoice_payable(backend: Backend) {
     let (guide, page) = (Page::read(GUIDE), Page::read("moving-from-lnmux.md"));
     assert_eq!(page.commands(STEPS).len(), (0..3).map(|at| page.block(STEPS, at).len()).sum::<usize>());
-    let network = Box::pin(start_nodes(backend, &guide)).await;
+    let network = Box::pin(start_nodes(backend, guide.lnd_conf())).await;
     let mut reader = Box::pin(Reader::new(network, guide, false)).await;
     let [on_alice, on_bob] = ["alice", "bob"].map(|node| Lnmux::start(&reader, node));
     on_alice.receive(&reader).await;

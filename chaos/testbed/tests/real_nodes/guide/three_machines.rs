@@ -84,7 +84,7 @@ async fn a_running_cluster_moves_to_systemd_with_its_data(backend: Backend) {
 async fn begin(backend: Backend) -> (Reader, Page) {
     let (guide, page) = (Page::read(GUIDE), Page::read(PAGE));
     assert_eq!(page.sections(), [CREATE, PROXY, REPLICA, STATUS, ALERTS, BACKUPS, MANUAL]);
-    let network = Box::pin(start_nodes(backend, &guide)).await;
+    let network = Box::pin(start_nodes(backend, guide.lnd_conf())).await;
     let reader = Box::pin(Reader::new(network, guide, false)).await;
     systemd::prepare(&reader.machines, &MACHINES).await;
     (reader, page)

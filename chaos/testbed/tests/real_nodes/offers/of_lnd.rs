@@ -17,8 +17,8 @@ async fn follow_the_advice(network: &mut Network) {
     let rpc = format!("--lnd-option=rpclisten={}", network.fronts[0].grpc);
     let flags = [&*lnd_dir, &rpc, "--lnd-option=bitcoin.simnet=1"];
     let output = set_up(network, "home", &flags).await;
-    let advice = output.out.lines().find(|line| line.contains("onion-msg-relay-all=true"));
-    let advice = advice.unwrap_or_else(|| panic!("{output:?}"));
+    let advice = &output.out;
+    assert!(advice.contains("onion-msg-relay-all=true"), "{output:?}");
     let is_named =
         |flag: &str| flag.starts_with("--protocol.") && advice.contains(flag[2..].split('=').next().unwrap());
     let alice = &mut network.fronts[0];
