@@ -34,6 +34,19 @@ pub const LINK: MacaroonRole = MacaroonRole {
     ],
 };
 
+/// The calls that the link's macaroon must also permit, so that an application can take over the node's invoices.
+pub const TAKE_OVER: MacaroonRole = MacaroonRole {
+    root_key_id: LINK.root_key_id,
+    methods: &[
+        "/lnrpc.Lightning/ListInvoices",
+        "/lnrpc.Lightning/LookupInvoice",
+        "/lnrpc.Lightning/SubscribeInvoices",
+        "/lnrpc.Lightning/ListPayments",
+        "/invoicesrpc.Invoices/SettleInvoice",
+        "/invoicesrpc.Invoices/CancelInvoice",
+    ],
+};
+
 /// The macaroon for the proxy's own calls.
 pub const PROXY: MacaroonRole = MacaroonRole {
     root_key_id: 740_102,
@@ -93,8 +106,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn the_manual_lists_the_permissions_for_offers() {
-        for method in OFFERS.methods {
+    fn the_manual_lists_the_optional_permissions() {
+        for method in OFFERS.methods.iter().chain(TAKE_OVER.methods) {
             assert!(include_str!("../../../docs/setup.md").contains(&format!("uri:{method}")), "{method}");
         }
     }

@@ -8,7 +8,7 @@ use super::offers::OfferSettings;
 use anyhow::anyhow;
 use mux_proto::lnrpc::GetInfoResponse;
 use muxd_common::input::encoded;
-use muxd_front_node::permissions::{LINK, MacaroonRole, OFFERS, PAYING, PROXY, TRACKING};
+use muxd_front_node::permissions::{LINK, MacaroonRole, OFFERS, PAYING, PROXY, TAKE_OVER, TRACKING};
 use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd, Refusal, TlsNet};
 use std::path::Path;
 use std::sync::Arc;
@@ -125,21 +125,24 @@ impl Lnd {
         if options.replace_macaroons {
             self.revoke_replicas(config).await?;
         }
-        for (section, role) in [("lnd", PROXY), ("sending", PAYING)] {
+        for (section, role, extra) in [("lnd", PROXY, Some(OFFERS)), ("sending", PAYING, None)] {
             if let Some(path) = config.file(section, "macaroon") {
-                self.update(&path, role, config, files).await?;
+                self.update(&path, role, extra, config, files).await?;
             }
         }
-        let link = self.update(&config.path.with_file_name("link.macaroon"), LINK, config, files).await?;
+        let (path, extra) =
+            (config.path.with_file_name("link.macaroon"), options.take_over.then_some(TAKE_OVER));
+        let link = self.update(&path, LINK, extra, config, files).await?;
         let Some(path) = config.file("sending", "caller_macaroon") else { return Ok((link, None)) };
-        Ok((link, Some(self.update(&path, TRACKING, config, files).await?)))
+        Ok((link, Some(self.update(&path, TRACKING, None, config, files).await?)))
     }
 
-    /// Returns the macaroon in `path`, after replacing it if it does not suit `role`.
+    /// Returns the macaroon in `path`, after replacing it if it does not suit `role` and `extra`.
     async fn update(
         &self,
         path: &Path,
         role: MacaroonRole,
+        extra: Option<MacaroonRole>,
         config: &Document,
         files: &mut Files,
     ) -> anyhow::Result<Vec<u8>> {
@@ -147,11 +150,19 @@ impl Lnd {
         let is_macaroon = encoded::is_of_lnd(&old);
         // A wrong path in proxy.toml must not destroy one of LND's own files.
         let is_own = is_macaroon && path.parent() == config.path.parent() && path != self.conf.admin_macaroon;
-        let extra = (role == PROXY).then_some(OFFERS);
         if is_macaroon && self.suits(&old, role).await.map_err(explain)? {
-            // Offers are optional, so a file that cannot be replaced need not permit them.
-            let Some(extra) = extra.filter(|_| is_own && !path.is_symlink()) else { return Ok(old) };
-            if self.suits(&old, extra).await.map_err(explain)? {
+            let is_current = match extra {
+                // Offers are optional, so a file that cannot be replaced need not permit them.
+                Some(extra) if extra == OFFERS && (!is_own || path.is_symlink()) => true,
+                Some(extra) => self.suits(&old, extra).await.map_err(explain)?,
+                // Check only the first call, because an LND without the build tag invoicesrpc lacks the last ones.
+                None if role == LINK => {
+                    let first = MacaroonRole { methods: &TAKE_OVER.methods[..1], ..TAKE_OVER };
+                    !self.suits(&old, first).await.map_err(explain)?
+                }
+                None => true,
+            };
+            if is_current {
                 return Ok(old);
             }
         }
@@ -196,9 +207,11 @@ fn explain(error: LndError) -> anyhow::Error {
         LndError::Unreachable { endpoint, reason } => {
             anyhow!("cannot reach LND at {endpoint} ({reason}): start it; {ADDRESS}")
         }
-        LndError::Rpc { message, .. } if message.contains("must be an existing URI") => {
+        LndError::Rpc { message, .. }
+            if message.contains("must be an existing URI") || message.contains("no permissions found") =>
+        {
             anyhow!(
-                "this LND lacks calls that the cluster needs: use a release, or build it with the tag chainrpc"
+                "this LND lacks calls that the cluster needs: use a release, or build it with the tags chainrpc and invoicesrpc"
             )
         }
         LndError::NotActive { endpoint, state } if !matches!(state, "LOCKED" | "NON_EXISTING") => {

@@ -62,6 +62,9 @@ impl Node {
             NodeKind::Cln if options.sending => {
                 Err(anyhow!("only LND front nodes send payments: omit --sending"))
             }
+            NodeKind::Cln if options.take_over => {
+                Err(anyhow!("an application can take over only the invoices of an LND: omit --take-over"))
+            }
             NodeKind::Cln => {
                 let cln = Cln::connect(&dir).await?;
                 Ok(Self {

@@ -39,6 +39,10 @@ pub struct SetupOptions {
     /// The cap for all payments in any 24 hours, with their fees.
     #[arg(long, value_name = "AMOUNT", requires = "sending", value_parser = satoshis)]
     pub(super) per_day: Option<i64>,
+    /// Let the replicas read, settle and cancel this LND's own invoices and list its payments, for `muxcli app take-over`.
+    /// A run without this flag bakes their macaroon without these permissions.
+    #[arg(long)]
+    pub(super) take_over: bool,
     /// Revoke the replicas' macaroons in LND, and bake new ones. The cluster cannot use the node until it has the new join file.
     #[arg(long)]
     pub(super) replace_macaroons: bool,

@@ -98,6 +98,7 @@ async fn two_nodes_share_no_port_and_no_file() {
         (SetupOptions { alias: Some("dave".to_owned()), ..carol.clone() }, "set up as carol"),
         (SetupOptions { dir: Some(dir.path().join("second")), ..carol.clone() }, "already has a proxy"),
         (SetupOptions { replace_macaroons: true, ..carol.clone() }, "--replace-macaroons is for LND"),
+        (SetupOptions { take_over: true, ..carol.clone() }, "omit --take-over"),
         (SetupOptions { sending: true, ..carol }, "only LND"),
     ] {
         let error = format!("{:#}", run(&options, dir.path()).await.unwrap_err());

@@ -8,7 +8,7 @@ use crate::definition::LocalDefinition;
 use crate::joined::reference;
 use crate::macaroon::{Bakery, Permission, permissions_of};
 use muxd_common::input::encoded;
-use muxd_front_node::permissions::LINK;
+use muxd_front_node::permissions::{LINK, TAKE_OVER};
 use muxd_front_node::{EndpointConfig, LndListener, LndNet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -122,7 +122,8 @@ fn refusal(why: &str) -> io::Error {
 
 /// Returns whether a macaroon has a permission that no link needs, as LND's own macaroons do.
 fn exceeds_link(macaroon: &[u8]) -> bool {
-    let is_needed = |one: &Permission| one.entity == "uri" && LINK.methods.contains(&one.action.as_str());
+    let methods = [LINK.methods, TAKE_OVER.methods].concat();
+    let is_needed = |one: &Permission| one.entity == "uri" && methods.contains(&one.action.as_str());
     !permissions_of(macaroon).iter().all(is_needed)
 }
 
@@ -181,6 +182,14 @@ mod tests {
             fs::write(dir.path().join(name), content).unwrap();
             assert_eq!(net.macaroon(&dir.path().join(name)).await.is_ok(), is_readable, "{name}");
         }
+    }
+
+    #[test]
+    fn a_link_may_have_the_permissions_for_a_take_over() {
+        let methods = LINK.methods.iter().chain(TAKE_OVER.methods);
+        let uris: Vec<_> = methods.map(|method| Permission::of("uri", method)).collect();
+        let macaroon = bakery(2).bake(1, &uris, &[0; 16]).to_bytes().to_vec();
+        assert!(!exceeds_link(&macaroon) && !is_only_for_payments(&macaroon));
     }
 
     #[tokio::test]

@@ -1,12 +1,16 @@
 //! `muxd setup` on a simulated LND.
 
-use crate::support::{SOON, control, wait};
+use crate::support::{SOON, WithMacaroon, channel_to, connect, control, wait};
 use clap::Parser;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use mux_proto::lndsim::v1 as ctl;
+use mux_proto::lnrpc::{CheckMacPermRequest, ListPaymentsRequest, lightning_client::LightningClient};
 use mux_testbed::cluster::{fetch, until};
 use mux_testbed::lndsim::{Config, RunningNode, Server};
+use muxd_front_node::join::JoinFile;
+use muxd_front_node::permissions::{LINK, TAKE_OVER};
 use muxd_proxy::{Proxy, ProxyConfig, SetupOptions, SetupOutcome, check_connection, set_up};
+use tonic::service::interceptor::InterceptedService;
 
 #[derive(Parser)]
 struct CommandLine {
@@ -74,5 +78,32 @@ async fn a_node_is_set_up_before_its_restart_and_the_proxy_takes_the_slot_afterw
     let again = run_setup(&node, &[]).await;
     assert!(again.written.is_empty(), "{again:?}");
     assert!(!again.lnd_restart.unwrap_or_default().contains("requireinterceptor"));
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn the_link_macaroon_permits_a_take_over_only_after_a_run_with_the_flag() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let (proxy, _) = start_proxy(&node, &run_setup(&node, &[]).await).await;
+    wait_for_readiness_page(&proxy, "HTTP/1.1 200").await;
+    let mut admin = LightningClient::new(connect(&node).await);
+    let cluster_port = channel_to(proxy.addresses()[0], &node.tls_cert_pem()).await;
+    for (has_flag, is_new) in [(false, false), (true, true), (true, false), (false, true)] {
+        let outcome = run_setup(&node, has_flag.then_some("--take-over").as_slice()).await;
+        assert_eq!(outcome.written.contains(&outcome.join_file), is_new, "{outcome:?}");
+        let macaroon = JoinFile::read(&outcome.join_file).unwrap().macaroon;
+        for method in LINK.methods.iter().chain(TAKE_OVER.methods) {
+            let request = CheckMacPermRequest {
+                macaroon: macaroon.clone().into(),
+                full_method: (*method).to_owned(),
+                ..CheckMacPermRequest::default()
+            };
+            let is_permitted = admin.check_macaroon_permissions(request).await.is_ok();
+            assert_eq!(is_permitted, has_flag || LINK.methods.contains(method), "{method}");
+        }
+        let link = InterceptedService::new(cluster_port.clone(), WithMacaroon(Some(hex::encode(&macaroon))));
+        let listed = LightningClient::new(link).list_payments(ListPaymentsRequest::default()).await;
+        assert_eq!(listed.is_ok(), has_flag, "{listed:?}");
+    }
     proxy.stop().await;
 }
