@@ -55,6 +55,8 @@ describe("applications and the Ledger page", () => {
     await page.setViewportSize(PHONE);
     await page.emulateMedia({ colorScheme: "dark" });
     await audit(page, "applications-phone");
+    const budget = (await demo.page("payments")).locator("ul.budgets > li", { hasText: "payroll" });
+    assert.doesNotMatch(await budget.innerText(), /Root key/);
   });
 
   test("an application's session shows and exports only its own data, and calls nothing that is closed", async () => {

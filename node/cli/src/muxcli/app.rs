@@ -149,6 +149,7 @@ async fn set_budget(client: &mut Client, args: &SetAppArgs) -> Result<Applicatio
     let application = find(client, &args.name).await?;
     let old = application.budget.and_then(|budget| budget.limits);
     let budget = args.budget.applied_to(old)?;
+    client.become_budget_admin()?;
     let request = proto::SetApplicationBudgetRequest { application: application.id, budget };
     let set = async |api: &mut ApplicationApi, request| {
         api.set_application_budget(request).await.map_err(explain_denial)
@@ -156,7 +157,7 @@ async fn set_budget(client: &mut Client, args: &SetAppArgs) -> Result<Applicatio
     let changed = client.call(CallEffect::Idempotent, request, set).await?;
     if old.is_none() && budget.is_some() {
         output::note(&format!(
-            "For a macaroon that pays from this budget, run `muxcli app rotate {} --keep-old` with the budget admin macaroon.",
+            "For a macaroon that pays from this budget, run `muxcli app rotate {} --keep-old` with --config or the budget admin macaroon.",
             application.name
         ));
     }

@@ -12,6 +12,9 @@ import { DOUBT_REMEDY, paymentLink, paymentList } from "./payment-list.js";
 /** @import { Location, Page } from "../live.js" */
 /** @typedef {Message<"GetSendingStatusResponse">} Status */
 
+/** The upper half of the key of an application's budget (`ApplicationId::budget_key`), which signs no macaroon. */
+const APPLICATION_BUDGET_PREFIX = 0x6b1d93a7n;
+
 /**
  * @param {Location} location
  * @returns {Page}
@@ -176,9 +179,10 @@ function budgets(all) {
 
 /** @param {Message<"Budget">} one */
 function budget(one) {
+  const hasRootKey = BigInt(one.root_key_id) >> 32n !== APPLICATION_BUDGET_PREFIX;
   return h(
     "li",
     { key: one.root_key_id },
-    budgetUse(one, one.name, !ownApplication() && ` Root key ${one.root_key_id}.`),
+    budgetUse(one, one.name, hasRootKey && ` Root key ${one.root_key_id}.`),
   );
 }

@@ -78,7 +78,7 @@ fn an_administrator_cannot_obtain_a_macaroon_that_pays() {
     replica.local("app rotate desk --keep-old --root-key-id 6").is(0, "desk-6.macaroon");
 
     replica.local("app add shop").is(0, "shop.macaroon");
-    replica.local(&format!("app set shop {BUDGET}")).is(1, "muxd bake-budget-admin");
+    replica.remote("admin.macaroon", &format!("app set shop {BUDGET}")).is(1, "muxd bake-budget-admin");
     replica.as_budget_admin("app set shop --per-day 1sat").is(2, "needs both");
     replica.as_budget_admin(&format!("app set shop {BUDGET}")).is(0, "app rotate shop --keep-old");
     replica.as_budget_admin("app rotate shop --keep-old --root-key-id 8").is(0, "shop-8.macaroon");
@@ -93,6 +93,22 @@ fn an_administrator_cannot_obtain_a_macaroon_that_pays() {
     }
     assert_eq!(replica.json("app set shop --fee-ppm 5")["budget"]["day_max_msat"], 5_000_000);
     assert_eq!(replica.json("app set shop --no-budget")["budget"], Value::Null);
+}
+
+#[test]
+fn config_changes_an_applications_budget_and_no_text_shows_its_key_as_a_root_key() {
+    let (replica, _) = SingleReplica::with_budget_admin();
+    replica.local("app add shop --root-key-id 7").is(0, "shop.macaroon");
+    replica.local(&format!("app set shop {BUDGET}")).is(0, "app rotate shop --keep-old");
+    let shown = replica.local_json("app set shop --per-day 9000sat");
+    assert_eq!((&shown["root_key_ids"], &shown["budget"]["day_max_msat"]), (&json!([7]), &json!(9_000_000)));
+    let key = shown["budget"]["root_key_id"].as_u64().unwrap().to_string();
+    for arguments in ["app show shop", "budget list", "macaroon list"] {
+        let outcome = replica.local(arguments);
+        outcome.is(0, "shop");
+        assert!(!outcome.text.contains(&key), "{outcome:?}");
+    }
+    assert_eq!(replica.local_json("app set shop --no-budget")["budget"], Value::Null);
 }
 
 #[test]

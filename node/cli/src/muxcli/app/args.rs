@@ -38,7 +38,7 @@ pub enum AppCommand {
     },
     /// Change an application's limits and privileges, or its budget. The values that you omit stay as they are.
     ///
-    /// Changing the budget needs the macaroon from `muxd bake-budget-admin`.
+    /// Changing the budget needs --config or the macaroon from `muxd bake-budget-admin`.
     Set(SetAppArgs),
     /// Save a new macaroon, and revoke the application's others. Its data and budget stay.
     ///

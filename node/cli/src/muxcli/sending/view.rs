@@ -3,6 +3,7 @@
 use crate::muxcli::annotation::metadata_text;
 use crate::muxcli::output::{pairs, short, table};
 use mux_proto::mux::v1::{Budget, OutgoingPayment, OutgoingPaymentState, PaymentAttempt};
+use mux_raft::types::ApplicationId;
 use muxd_common::input::amount::format_amount;
 use muxd_common::input::shown;
 use muxd_common::time::format_ms;
@@ -132,9 +133,11 @@ pub(super) fn budget_table(budgets: &[Budget]) -> String {
     }
     let rows = budgets.iter().map(|budget| {
         let limits = budget.limits.unwrap_or_default();
+        // The key of an application's budget signs no macaroon, so it cannot be revoked.
+        let is_of_application = ApplicationId::of_budget_key(budget.root_key_id).is_some();
         vec![
             budget.name.clone(),
-            budget.root_key_id.to_string(),
+            if is_of_application { "see app show".to_owned() } else { budget.root_key_id.to_string() },
             format_amount(limits.payment_max_msat),
             format_amount(limits.day_max_msat),
             format!("{} + {} ppm", format_amount(limits.fee_base_msat), limits.fee_ppm),

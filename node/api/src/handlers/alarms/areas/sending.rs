@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::handlers::shared::availability::total_failure;
-use mux_raft::types::Scope;
+use mux_raft::types::{ApplicationId, Scope};
 use muxd_replica::sending::{Availability, Obstacle, Payer};
 
 entries! {
@@ -91,8 +91,12 @@ pub(super) const CHECKS: &[Check] = &[
         "mux_budget_used_msat",
         Condition::ShareOf("mux_budget_day_max_msat", 0.9),
         |root_key, _| {
+            let payer = match root_key.parse().ok().and_then(ApplicationId::of_budget_key) {
+                Some(id) => format!("application {id}"),
+                None => format!("root key {root_key}"),
+            };
             let summary = format!(
-                "Payments of root key {root_key} may fail, because its budget has used more than 90% of its limit per day."
+                "Payments of {payer} may fail, because its budget has used more than 90% of its limit per day."
             );
             BUDGET_NEARLY_USED.raise(summary).about(Label::RootKey, root_key)
         },
