@@ -253,6 +253,7 @@ pub const RPCS: &[Rpc] = &[
     budget_admin("/mux.v1.ApplicationService/AddPayingApplication").issuing(),
     budget_admin("/mux.v1.ApplicationService/RotatePayingApplication").issuing(),
     budget_admin("/mux.v1.ApplicationService/SetApplicationBudget"),
+    budget_admin("/mux.v1.ApplicationService/TakeOverInvoices"),
     scoped("/mux.v1.ApplicationService/ListApplications", BOOKS).get("/mux/v1/applications"),
     granted(Baking, "/mux.v1.ApplicationService/ListRootKeys", READ_MACAROONS),
     granted(Baking, "/mux.v1.ApplicationService/NameRootKey", BAKE_MACAROONS),

@@ -21,6 +21,7 @@ pub use journal_calls::JournalReader;
 pub use payment_calls::{
     CAP_REPORT, END_CALL, HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal, settled_msat,
 };
+pub use preimages::stores_preimage;
 
 use super::error::{LndError, PROXY_REFUSES, Refusal};
 use super::gate;

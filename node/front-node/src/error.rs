@@ -259,6 +259,15 @@ impl LndError {
         matches!(self, Self::Rpc { message, .. } if message.contains("already exists"))
     }
 
+    /// Returns LND's text if an invoice's state does not allow a settle or a cancel, such as "invoice still open".
+    #[must_use]
+    pub fn invoice_refusal(&self) -> Option<&str> {
+        match self {
+            Self::Rpc { message, .. } if message.starts_with("invoice ") => Some(message),
+            _ => None,
+        }
+    }
+
     /// Returns whether LND responded with `NOT_FOUND`.
     #[must_use]
     pub fn is_not_found(&self) -> bool {

@@ -56,7 +56,7 @@ pub use client::{
 pub use client::{
     CAP_REPORT, END_CALL, HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal, settled_msat,
 };
-pub use client::{JournalReader, check_time_caveat};
+pub use client::{JournalReader, check_time_caveat, stores_preimage};
 pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;

@@ -24,6 +24,7 @@ pub mod payout_causes;
 pub mod recipients;
 pub mod sending;
 pub mod shutdown;
+pub mod takeover;
 pub mod telemetry;
 pub mod webhook;
 mod wiring;

@@ -9371,6 +9371,36 @@ pub struct Application {
     pub accepted_invoices: u64,
     #[prost(uint64, tag = "15")]
     pub payments_in_flight: u64,
+    /// Absent without a takeover, and from 30 days after its end.
+    #[prost(message, optional, tag = "16")]
+    pub takeover: ::core::option::Option<InvoiceTakeover>,
+}
+/// The invoices that an application has taken over from a front node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InvoiceTakeover {
+    /// The alias, or the public key of a node that was removed.
+    #[prost(string, tag = "1")]
+    pub front_node: ::prost::alloc::string::String,
+    /// The node's later invoices are not taken over.
+    #[prost(uint64, tag = "2")]
+    pub last_add_index: u64,
+    /// The invoices that are not final.
+    #[prost(uint64, tag = "3")]
+    pub open_invoices: u64,
+    /// The invoices that were settled since the takeover.
+    #[prost(uint64, tag = "4")]
+    pub settled_invoices: u64,
+    /// 0 while an invoice is open.
+    #[prost(uint64, tag = "5")]
+    pub ended_at_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeOverInvoicesRequest {
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// The alias or the public key in hexadecimal.
+    #[prost(string, tag = "2")]
+    pub front_node: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplicationCredential {
@@ -9754,7 +9784,7 @@ pub mod application_service_client {
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
         /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Cancels the open invoices.
-        /// Refused while the application has accepted invoices or payments in flight. Safe to repeat with the id.
+        /// Refused while the application has accepted invoices, payments in flight or a running takeover. Safe to repeat with the id.
         /// Needs info:write and offchain:write.
         pub async fn remove_application(
             &mut self,
@@ -9802,6 +9832,23 @@ pub mod application_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("mux.v1.ApplicationService", "RaiseIndexes"));
+            let req = req.map(crate::rpc::encode);
+            crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
+        }
+        /// Lets a stopped application that has no invoices in the cluster take over those of an LND front node, and raises the
+        /// indexes. A repeated call changes nothing. Needs the budget admin macaroon.
+        pub async fn take_over_invoices(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TakeOverInvoicesRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status> {
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/TakeOverInvoices",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ApplicationService", "TakeOverInvoices"),
+                );
             let req = req.map(crate::rpc::encode);
             crate::rpc::decode_response(crate::rpc::call_unary(&mut self.inner, req, path).await?)
         }
@@ -9902,7 +9949,7 @@ pub mod application_service_server {
             request: tonic::Request<super::SetApplicationBudgetRequest>,
         ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status>;
         /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Cancels the open invoices.
-        /// Refused while the application has accepted invoices or payments in flight. Safe to repeat with the id.
+        /// Refused while the application has accepted invoices, payments in flight or a running takeover. Safe to repeat with the id.
         /// Needs info:write and offchain:write.
         async fn remove_application(
             &self,
@@ -9922,6 +9969,12 @@ pub mod application_service_server {
             &self,
             request: tonic::Request<super::LastIndexes>,
         ) -> std::result::Result<tonic::Response<super::LastIndexes>, tonic::Status>;
+        /// Lets a stopped application that has no invoices in the cluster take over those of an LND front node, and raises the
+        /// indexes. A repeated call changes nothing. Needs the budget admin macaroon.
+        async fn take_over_invoices(
+            &self,
+            request: tonic::Request<super::TakeOverInvoicesRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status>;
         /// Returns what the cluster has recorded about the root keys that are not revoked. Needs macaroon:read. An application
         /// that may bake sees its own keys.
         async fn list_root_keys(
@@ -10075,6 +10128,12 @@ pub mod application_service_server {
                     let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
                     crate::rpc::IncomingCall::new(req, encodings, limits)
                         .unary(&self.inner, |service, request| T::raise_indexes(service, request))
+                }
+                "/mux.v1.ApplicationService/TakeOverInvoices" => {
+                    let encodings = [self.accept_compression_encodings, self.send_compression_encodings];
+                    let limits = [self.max_decoding_message_size, self.max_encoding_message_size];
+                    crate::rpc::IncomingCall::new(req, encodings, limits)
+                        .unary(&self.inner, |service, request| T::take_over_invoices(service, request))
                 }
                 "/mux.v1.ApplicationService/ListRootKeys" => {
                     let encodings = [self.accept_compression_encodings, self.send_compression_encodings];

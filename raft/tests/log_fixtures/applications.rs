@@ -64,7 +64,25 @@ pub(crate) fn commands_of_applications(state: &State) -> Vec<Command> {
         ApplicationCommand::Remove { id: app(2) },
     ];
     let commands = commands.into_iter().map(|command| Command::Application(Box::new(command)));
-    commands.chain(owned_records(state)).chain(commands_of_offers(state)).collect()
+    commands
+        .chain(commands_of_takeover(state))
+        .chain(owned_records(state))
+        .chain(commands_of_offers(state))
+        .collect()
+}
+
+/// Returns a takeover by a new application, with one open and one settled invoice.
+fn commands_of_takeover(state: &State) -> Vec<Command> {
+    use mux_raft::machine::applications::takeovers::{NodeScan, NodeSettlement, TakeoverCommand};
+    let node = state.cluster.front_nodes().next().unwrap().node;
+    let settlement = Some(NodeSettlement { node_index: 8, invoice: vec![1, 2, 3] });
+    let steps = [
+        TakeoverCommand::Begin(NodeScan { id: 5, node, add_index: 9, settle_index: 7, final_until: 2 }),
+        TakeoverCommand::List { scan: 5, hashes: vec![hash(1), hash(2)], is_last: true },
+        TakeoverCommand::Resolve { hash: hash(1), settlement },
+    ];
+    let steps = steps.map(|step| ApplicationCommand::Takeover(app(3), step));
+    [add_application(3)].into_iter().chain(steps).map(Command::from).collect()
 }
 
 /// Returns two BOLT 12 offers, and an HTLC for the first at each connected front node.

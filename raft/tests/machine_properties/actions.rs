@@ -271,7 +271,8 @@ impl ScenarioGenerator {
             ScenarioStep::Configure(kind) => vec![Some(Command::Configure(settings(kind)))],
             ScenarioStep::Applications(_) if !state.rules.applications => vec![],
             ScenarioStep::Applications(ref commands) => {
-                commands.iter().map(|command| Some(Command::Application(Box::new(command.clone())))).collect()
+                let commands = commands.iter().map(|command| Command::from(command.clone()));
+                commands.filter(|command| command.level() <= state.feature_level()).map(Some).collect()
             }
             ScenarioStep::Again => self.last.clone().into_iter().map(Some).collect(),
             ScenarioStep::Snapshot => vec![],

@@ -43,6 +43,7 @@ mod settle_index;
 mod shares;
 #[path = "../machine_support/mod.rs"]
 mod support;
+mod takeovers;
 mod undetermined;
 mod unpaid_archive;
 

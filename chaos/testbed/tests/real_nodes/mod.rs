@@ -33,6 +33,7 @@ mod jamming_figures;
 mod leader_election;
 mod ledger;
 mod mixed;
+mod move_in;
 mod node;
 mod offers;
 mod partial_payouts;

@@ -40,6 +40,8 @@ mod silent;
 mod single;
 mod state;
 mod stateless;
+mod taken_over;
+mod taken_over_streams;
 mod version;
 mod view;
 

@@ -2,7 +2,7 @@
 //!
 //! * `context` reads the state and submits commands. `error` and `view` convert the results.
 //! * `add_invoice`, `settle_invoice`, `hints`, `offers`, `payments` and `events` are operations of several APIs.
-//! * `replicas`, `relay` and `proxies` call the other replicas, the front nodes and their proxies.
+//! * `replicas`, `relay`, `old_node` and `proxies` call the other replicas, the front nodes and their proxies.
 //! * `alarm_history`, `cluster_events` and `lnd_state` are the data that the layers above keep in the context.
 
 pub(super) mod add_invoice;
@@ -21,6 +21,7 @@ pub(super) mod last_backup;
 pub(super) mod left_nodes;
 pub(super) mod lnd_state;
 pub(super) mod offers;
+pub(super) mod old_node;
 pub(super) mod payment_events;
 pub(super) mod payments;
 pub(super) mod proxies;

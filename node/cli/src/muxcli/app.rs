@@ -17,6 +17,10 @@ use credential::CredentialOutput;
 use mux_proto::mux::v1::{self as proto, Application};
 use mux_raft::types::ApplicationId;
 use serde_json::json as value;
+use std::time::Duration;
+
+/// The default timeout of a takeover, which reads all invoices of a node.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub(super) async fn run(client: &mut Client, command: AppCommand, as_json: bool) -> Result<(), Failure> {
     let application = match command {
@@ -26,6 +30,7 @@ pub(super) async fn run(client: &mut Client, command: AppCommand, as_json: bool)
         AppCommand::Remove { name, yes } => return remove(client, &name, yes, as_json).await,
         AppCommand::Show { name } => find(client, &name).await?,
         AppCommand::Set(args) => set(client, args).await?,
+        AppCommand::TakeOver { name, node } => take_over(client, name, node).await?,
     };
     output::print(&render(as_json, &view::to_json(&application), &view::to_text(&application)))
 }
@@ -162,6 +167,19 @@ async fn set_budget(client: &mut Client, args: &SetAppArgs) -> Result<Applicatio
         ));
     }
     Ok(changed)
+}
+
+async fn take_over(
+    client: &mut Client,
+    application: String,
+    front_node: String,
+) -> Result<Application, Failure> {
+    client.become_budget_admin()?;
+    let request = proto::TakeOverInvoicesRequest { application, front_node };
+    let take_over = async |api: &mut ApplicationApi, request| {
+        api.take_over_invoices(request).await.map_err(explain_denial)
+    };
+    client.call_within(client.timeout_or(TAKEOVER_TIMEOUT), CallEffect::Idempotent, request, take_over).await
 }
 
 async fn remove(client: &mut Client, name: &str, is_confirmed: bool, as_json: bool) -> Result<(), Failure> {

@@ -16,6 +16,12 @@ const MEMO: &str = "muxd: preimage for a protective force-close, do not pay";
 /// The invoice's expiry in seconds. It far outlasts the HTLC, because LND may delete an expired invoice.
 const EXPIRY_S: i64 = 7 * 24 * 3_600;
 
+/// Returns whether a replica or a proxy added this invoice to store its preimage.
+#[must_use]
+pub fn stores_preimage(invoice: &Invoice) -> bool {
+    invoice.memo == MEMO
+}
+
 impl LndClient {
     /// Adds an invoice with this preimage, unless LND already has one. Its payment request is discarded.
     pub(crate) async fn store_preimage(&self, preimage: &Preimage) -> Result<(), LndError> {

@@ -3,7 +3,7 @@
 use super::readiness::{CallClass, Readiness};
 use super::settings;
 use anyhow::bail;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use mux_raft::clock::Clock;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::types::ReplicaId;
@@ -24,6 +24,7 @@ use muxd_replica::lnurl::{AddressDirectory, Issuer};
 use muxd_replica::macaroon::Bakery;
 use muxd_replica::offers::OfferMessenger;
 use muxd_replica::sending::{GuardedNet, PayingNodes};
+use muxd_replica::takeover;
 use muxd_replica::telemetry::Sampler;
 use muxd_replica::webhook::{self, Dispatcher};
 use muxd_replica::zones::{ZoneGauge, Zones};
@@ -171,7 +172,7 @@ impl Node {
             context.webhook_failures.get_or_init(|| failures);
             context.sender.enable(paying);
             let internal = Arc::clone(&context.sender).advance_internal(keys);
-            task::spawn(streams.clone().run_until_cancelled_owned(Box::pin(internal)));
+            spawn_until(&streams, join(internal, takeover::follow(Arc::clone(&consensus), links.clone())));
             consensus.set_relay_handler(Arc::<Context>::downgrade(&context));
             let drains = context.drain_orders();
             let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
@@ -420,6 +421,11 @@ fn definition(
 fn read_clocks(context: &Context, links: &Links, clock: &Arc<dyn Clock>) -> AbortOnDropHandle<()> {
     let clocks = context.clocks.get_or_init(|| FrontNodeClocks::new(context.consensus(), Arc::clone(clock)));
     AbortOnDropHandle::new(task::spawn(Arc::clone(clocks).run(links.clone())))
+}
+
+/// Runs a task until `stop` is cancelled.
+fn spawn_until<T: Send + 'static>(stop: &CancellationToken, work: impl Future<Output = T> + Send + 'static) {
+    task::spawn(stop.clone().run_until_cancelled_owned(Box::pin(work)));
 }
 
 /// Updates the gauges and the health status, and checks the outgoing payments and the offers, periodically. Never returns.

@@ -9,6 +9,7 @@
 //! * `webhooks`, `webhook_owners`, `delivery_cursor`, `missed_events`: webhooks and their delivery progress.
 //! * `ownership`: the indexes and totals of each owner's records. [`shares`]: how much of a shared resource one may use.
 //! * `requests`: the replies that deduplicate retries.
+//! * [`takeovers`]: the invoices that an application created on a front node.
 
 mod addresses;
 mod command;
@@ -21,6 +22,7 @@ pub(crate) mod requests;
 mod root_keys;
 pub mod shares;
 pub mod spent_tokens;
+pub mod takeovers;
 mod webhook_owners;
 mod webhooks;
 
@@ -49,6 +51,7 @@ use requests::Requests;
 use shares::Shares;
 use spent_tokens::SpentTokens;
 use std::collections::{BTreeMap, BTreeSet};
+use takeovers::Takeovers;
 use webhooks::WebhookRegistry;
 
 /// The maximum length of the name of an application, a root key or a Lightning address.
@@ -73,6 +76,8 @@ pub struct Applications {
     pub(crate) ownership: Ownership,
     pub(crate) shares: Shares,
     pub(crate) requests: Requests,
+    /// The takeovers of front nodes' invoices.
+    pub takeovers: Takeovers,
 }
 
 impl Applications {

@@ -228,6 +228,7 @@ impl State {
         self.receiver(step).settle_doubts();
         self.release_deleted_tombstones();
         self.receiving.provisional.forget_expired(self.now.time_ms);
+        self.applications.takeovers.forget_old(self.now.time_ms);
         self.receiver(step).forget();
         self.applications.requests.forget_oldest(self.now.time_ms);
         self.note_activity(&envelope.command, &step.emitted);

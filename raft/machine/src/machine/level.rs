@@ -153,6 +153,8 @@ rules! {
     annotations: 15,
     /// A webhook can select its event types.
     event_types: 15,
+    /// An application can take over the invoices that it created on a front node.
+    takeovers: 15,
 }
 
 impl Default for Rules {

@@ -1,6 +1,6 @@
 //! The rules and queries that span topics. They are methods of [`State`](super::State).
 //!
-//! * `applications`, `raised_indexes`: an application's commands, which can also change budgets, invoices and indexes.
+//! * `applications`, `raised_indexes`, `takeovers`: an application's commands, which can also change budgets, invoices and indexes.
 //! * `shares`: how many invoices one application may hold. `scoped`: what it sees.
 //! * `internal`: payments that are on both sides. `squatters`: hold invoices that must give up their hash.
 //! * `booking`, `backlog`: the ledger's rows. `disk_use`: what each entry stores. `archive_reads`: what it reads.
@@ -24,5 +24,6 @@ mod scoped;
 mod settings;
 mod shares;
 pub(crate) mod squatters;
+mod takeovers;
 
 pub use scoped::ScopedState;

@@ -5,6 +5,7 @@
 //! add and settle indexes and fetches the invoices itself: recent ones from a shared cache in this module, older ones
 //! from the state and the archive.
 
+use super::taken_over;
 use super::view::{self, InvoiceWithParts};
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
@@ -302,10 +303,11 @@ async fn pass_on(context: &Arc<Context>, after: &mut u64, is_retry: bool) -> Res
     Ok(page.is_full)
 }
 
-/// Detects a settle index that was assigned without an event, by enabling `lnd_settled_at_decision`.
+/// Detects a settle index that was assigned without an event, by enabling `lnd_settled_at_decision` or for a taken-over invoice.
 fn has_unpublished_settlement(context: &Context) -> bool {
     let first = context.feed.reached.borrow().settled.saturating_add(1);
     context.read(|state| state.invoices_settled(first..=u64::MAX).next().is_some())
+        || taken_over::has_settlement_from(context, first)
 }
 
 async fn convert(context: &Context, kind: IndexKind, found: Vec<InvoiceWithParts>) -> Vec<IndexedInvoice> {

@@ -8,6 +8,7 @@
 //! payment of an earlier invoice.
 
 use super::feed::{IndexKind, indexed_at_ms};
+use super::{taken_over, taken_over_streams};
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
@@ -130,10 +131,14 @@ pub(super) async fn subscribe_invoices(
     context: &Arc<Context>,
     request: lnrpc::InvoiceSubscription,
 ) -> RpcResult<InvoiceStream> {
-    let mut at = InvoiceIndexes { added: request.add_index, settled: request.settle_index };
+    let requested = InvoiceIndexes { added: request.add_index, settled: request.settle_index };
+    let mut at = requested;
     let mut last = context.read_cluster(InvoiceIndexes::of);
     let is_known = |at: u64, last: u64| (1..=last).contains(&at);
-    if !is_known(at.added, last.added) || !is_known(at.settled, last.settled) {
+    // Only a current state shows whether an application's indexes are those of a node whose invoices it has taken over.
+    let is_new =
+        context.scope().application().is_some() && context.read(|own| own.invoice_counts().is_empty());
+    if is_new || !is_known(at.added, last.added) || !is_known(at.settled, last.settled) {
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         last = context.read_cluster(InvoiceIndexes::of);
     }
@@ -148,7 +153,7 @@ pub(super) async fn subscribe_invoices(
         return Err(ApiError::OutOfRange(format!(
             "{name} {index} does not exist yet, the latest is {latest}: the index is from another node or from before this \
              cluster was restored from a backup; list the invoices, and subscribe with their indexes, or, if the \
-             application has moved here from another node, run `muxcli cluster raise-indexes`"
+             application has moved here from another node, run `muxcli app take-over` or `muxcli cluster raise-indexes`"
         ))
         .into());
     }
@@ -168,7 +173,7 @@ pub(super) async fn subscribe_invoices(
         let end = tokio::select! {
             biased;
             error = context.gap_found(name, index) => StreamEnd::Failed(error),
-            end = deliver(&context, &mut at, last, &subscriber) => end,
+            end = deliver(&context, requested, &mut at, last, &subscriber) => end,
             error = context.quorum_lost() => StreamEnd::Failed(error),
         };
         let resume = format!("subscribe with add_index={} and settle_index={}", at.added, at.settled);
@@ -207,10 +212,14 @@ async fn settled_before(context: &Arc<Context>, added: u64, last: u64) -> Result
 /// start of the subscription.
 async fn deliver(
     context: &Arc<Context>,
+    requested: InvoiceIndexes,
     at: &mut InvoiceIndexes,
     old: InvoiceIndexes,
     subscriber: &InvoiceSender,
 ) -> StreamEnd {
+    if let Err(end) = Box::pin(taken_over_streams::replay(context, requested, at, subscriber)).await {
+        return end;
+    }
     let mut reached = InvoiceEventFeed::follow_all(context);
     let mut added = IndexCursor::new(IndexKind::Added, at.added, old.added);
     let mut settled = IndexCursor::new(IndexKind::Settled, at.settled, old.settled);
@@ -261,11 +270,15 @@ impl IndexCursor {
     async fn next_at(&mut self, context: &Arc<Context>, until: u64) -> Result<Option<u64>, ApiError> {
         while self.ready.is_empty() && self.at < until {
             let end = if self.at < self.old { until.min(self.old) } else { until };
-            self.ready = if self.at < self.old {
-                InvoiceEventFeed::backlog(context, self.kind, self.at, end).await?.into()
+            let mut page = if self.at < self.old {
+                InvoiceEventFeed::backlog(context, self.kind, self.at, end).await?
             } else {
-                InvoiceEventFeed::page(context, self.kind, self.at, end).await?.into()
+                InvoiceEventFeed::page(context, self.kind, self.at, end).await?
             };
+            if self.kind == IndexKind::Settled {
+                page = taken_over::merge(context, page, self.at, end)?;
+            }
+            self.ready = page.into();
             if self.ready.is_empty() {
                 // Skip the indexes of invoices that are no longer stored, or belong to others.
                 self.at = end;

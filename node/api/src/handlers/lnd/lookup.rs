@@ -1,7 +1,7 @@
 //! Looks up one invoice.
 
 use super::error::{LndError, bytes_32, from_hex};
-use super::{resolution, view};
+use super::{resolution, taken_over, view};
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
@@ -68,8 +68,10 @@ pub(super) async fn lookup_invoice_v2(
 async fn find(context: &Context, hash: PaymentHash, deadline: Instant) -> Result<lnrpc::Invoice, LndError> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     resolution::wait_briefly(context, hash, deadline).await;
-    let found = view::find(context, hash).await?.ok_or(LndError::NotFound)?;
-    Ok(view::invoice(context, &found))
+    if let Some(found) = view::find(context, hash).await? {
+        return Ok(view::invoice(context, &found));
+    }
+    Box::pin(taken_over::find(context, hash)).await?.ok_or(LndError::NotFound)
 }
 
 /// Finds the hash of an invoice whose preimage the cluster did not derive. There is no index by payment address, so

@@ -1,7 +1,7 @@
 //! Settles and cancels invoices.
 
 use super::error::{LndError, bytes_32};
-use super::{early, resolution, view};
+use super::{early, resolution, taken_over, view};
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::context::{Context, deadline, fresh_request};
 use crate::handlers::shared::error::ApiError;
@@ -44,6 +44,10 @@ pub(super) async fn settle_invoice(
             }
             Ok(Response::new(invoicesrpc::SettleInvoiceResp {}))
         }
+        Err(ApiError::Rejected(Rejection::UnknownInvoice(_))) => {
+            Box::pin(taken_over::settle(context, hash, request.get_ref().preimage.to_vec())).await?;
+            Ok(Response::new(invoicesrpc::SettleInvoiceResp {}))
+        }
         // The settle intent stays recorded and may still succeed. A client that gives up now must cancel the invoice.
         Err(ApiError::Unavailable(why)) => Err(LndError::Undecided(why).into()),
         Err(ApiError::Precondition(_)) if is_canceled(context, hash).await? => Err(LndError::Canceled.into()),
@@ -72,8 +76,12 @@ pub(super) async fn cancel_invoice(
     }
     let command = Command::CancelInvoice { hash, scope: CancelScope::Invoice };
     let canceled = context.submit(command, fresh_request(), deadline).await;
-    match canceled.map_err(LndError::from) {
-        Ok(_) | Err(LndError::Canceled) => Ok(Response::new(invoicesrpc::CancelInvoiceResp {})),
+    let canceled = match canceled.map(drop).map_err(LndError::from) {
+        Err(LndError::Missing) => Box::pin(taken_over::cancel(context, hash)).await,
+        canceled => canceled,
+    };
+    match canceled {
+        Ok(()) | Err(LndError::Canceled) => Ok(Response::new(invoicesrpc::CancelInvoiceResp {})),
         Err(error) => Err(error.into()),
     }
 }

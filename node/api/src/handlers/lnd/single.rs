@@ -3,7 +3,7 @@
 use super::error::bytes_32;
 use super::feed::InvoiceSubscriber;
 use super::invoice_stream::{InvoiceSender, InvoiceStream, StreamEnd};
-use super::{resolution, view};
+use super::{resolution, taken_over_streams, view};
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::add_invoice::has_given_preimage;
 use crate::handlers::shared::context::Context;
@@ -53,6 +53,9 @@ async fn deliver(
         let invoice = view::invoice(context, &one);
         (sent, is_decided) = (Some(invoice.state()), one.found.invoice.state.is_decided());
         subscriber.send(Arc::new(invoice)).await?;
+    }
+    if sent.is_none() && Box::pin(taken_over_streams::follow(context, hash, subscriber)).await? {
+        return Ok(());
     }
     while !matches!(sent, Some(LndState::Settled | LndState::Canceled)) {
         if is_decided {

@@ -4,6 +4,7 @@ mod credentials;
 mod indexes;
 mod registry;
 mod root_keys;
+mod takeover;
 mod view;
 
 use super::audit_detail::AuditDetail;
@@ -94,6 +95,12 @@ impl ApplicationService for ApplicationApi {
     async fn raise_indexes(&self, request: Request<LastIndexes>) -> RpcResult<LastIndexes> {
         let (request, deadline) = self.begin(request).await?;
         Ok(Response::new(indexes::raise(&self.0, request, deadline).await?))
+    }
+
+    async fn take_over_invoices(&self, request: Request<TakeOverInvoicesRequest>) -> RpcResult<Application> {
+        require_budget_admin(&request)?;
+        let (request, deadline) = self.begin(request).await?;
+        Ok(Response::new(Box::pin(takeover::take_over(&self.0, request, deadline)).await?))
     }
 
     async fn list_root_keys(&self, request: Request<ListRootKeysRequest>) -> RpcResult<ListRootKeysResponse> {

@@ -129,6 +129,13 @@ impl AuditDetail for ListApplicationsRequest {
     }
 }
 
+impl AuditDetail for TakeOverInvoicesRequest {
+    fn detail(&self) -> String {
+        let Self { application, front_node } = self;
+        format!("application {application:?}, front_node {front_node:?}")
+    }
+}
+
 impl AuditDetail for LastIndexes {
     fn detail(&self) -> String {
         let Self { add_index, settle_index, payment_index } = self;

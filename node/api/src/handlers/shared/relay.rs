@@ -54,7 +54,7 @@ impl Relay {
     }
 
     /// Runs a call to a front node within the node's limit and the caller's share.
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
         node: NodePubkey,
         scope: Scope,

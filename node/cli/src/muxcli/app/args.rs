@@ -45,6 +45,16 @@ pub enum AppCommand {
     /// The default file is NAME.macaroon, or NAME-ROOTKEY.macaroon if that exists.
     /// With a budget, this needs --receive-only, --config or the macaroon from `muxd bake-budget-admin`.
     Rotate(RotateAppArgs),
+    /// Let a stopped application take over the invoices that it created on an LND front node.
+    ///
+    /// Needs --config, or the macaroon from `muxd bake-budget-admin`. It is safe to repeat.
+    TakeOver {
+        /// Name or id of the application.
+        #[arg(value_parser = parse_name)]
+        name: String,
+        /// Alias or public key of the front node.
+        node: String,
+    },
     /// Revoke an application's macaroons, disable its offers, and delete its budget, webhooks and Lightning addresses.
     /// Its open invoices are canceled. Refused while it has accepted invoices or payments in flight.
     Remove {

@@ -2,7 +2,7 @@
 
 use crate::muxcli::output::{pairs, table};
 use crate::muxcli::sending::{budget_json, left_msat};
-use mux_proto::mux::v1::{Application, ApplicationPrivilege, Budget};
+use mux_proto::mux::v1::{Application, ApplicationPrivilege, Budget, InvoiceTakeover};
 use muxd_common::input::amount::format_amount;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
@@ -55,6 +55,7 @@ pub(super) fn to_text(application: &Application) -> String {
     } else {
         rows.push(("Budget", String::new()));
     }
+    rows.extend(application.takeover.as_ref().map(|takeover| ("Takeover", takeover_text(takeover))));
     pairs(
         rows.into_iter().map(|(label, text)| (label, if text.is_empty() { "none".to_owned() } else { text })),
     )
@@ -77,7 +78,27 @@ pub(super) fn to_json(application: &Application) -> Value {
         "received_msat": application.received_msat,
         "sent_msat": application.sent_msat,
         "fees_msat": application.fees_msat,
+        "takeover": application.takeover.as_ref().map(|takeover| value!({
+            "front_node": takeover.front_node,
+            "last_add_index": takeover.last_add_index,
+            "open_invoices": takeover.open_invoices,
+            "settled_invoices": takeover.settled_invoices,
+            "ended_at_ms": takeover.ended_at_ms,
+        })),
     })
+}
+
+fn takeover_text(takeover: &InvoiceTakeover) -> String {
+    let InvoiceTakeover { front_node, last_add_index, open_invoices, settled_invoices, ended_at_ms } =
+        takeover;
+    let progress = if *ended_at_ms == 0 {
+        format!("{open_invoices} open")
+    } else {
+        format!("ended {}", format_ms(*ended_at_ms))
+    };
+    format!(
+        "the invoices of {front_node} up to add_index {last_add_index}: {settled_invoices} settled since, {progress}"
+    )
 }
 
 fn name(application: &Application) -> String {

@@ -6,6 +6,7 @@ use super::offers::OfferRecord;
 use super::registry::ApplicationSettings;
 use super::root_keys::NewRootKey;
 use super::spent_tokens::SpentToken;
+use super::takeovers::TakeoverCommand;
 use super::webhook_owners::NewWebhook;
 use super::webhooks::DeadLetter;
 use crate::machine::model::payment::BudgetLimits;
@@ -105,6 +106,8 @@ pub enum ApplicationCommand {
     },
     /// Ends a ticket or a session of the console. Rejected if it has ended already. Requires feature level 15.
     SpendToken(SpentToken),
+    /// Changes an application's takeover of a front node's invoices. Requires feature level 15.
+    Takeover(ApplicationId, TakeoverCommand),
 }
 
 /// The highest value to which an index can be raised. It is far below the numbers that a restore derives from the time,

@@ -53,6 +53,7 @@ impl Command {
             Self::Application(command) => match **command {
                 ApplicationCommand::DiscardDeadLetters { .. } => SINCE.kept_dead_letters,
                 ApplicationCommand::SpendToken(_) => SINCE.spent_tokens,
+                ApplicationCommand::Takeover(..) => SINCE.takeovers,
                 _ => SINCE.applications,
             },
             Self::DiskSpace(_) => SINCE.disk_space,

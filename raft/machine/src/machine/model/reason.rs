@@ -120,4 +120,11 @@ reasons! {
         payable: retry when some have expired, and use stored invoices for those that you cancel",
     DeletedShare(u64) = "the application has reached its share of {0} deleted invoices: ask an operator to set a retention \
         period, which removes them",
+    HasTakenOver(NodePubkey) = "the application has already taken over the invoices of front node {0}",
+    NodeIsTakenOver(ApplicationId) = "application {0} is taking over this node's invoices: wait until they are final",
+    HasOwnInvoices = "the application has invoices in the cluster, whose indexes it would confuse with the node's: take over with a \
+        new application",
+    TakeoverTooLarge(usize) = "the node has more than {0} open invoices: cancel some, or let them expire",
+    TakeoverRuns(usize, NodePubkey) = "{0} invoices that the application took over from front node {1} can still be paid: wait until they \
+        are final, or cancel them on the node. If the node is lost, remove it with force",
 }

@@ -2,7 +2,7 @@
 //!
 //! A removed application can neither settle, cancel nor track anything. From feature level 15 on, its removal therefore:
 //!
-//! * is refused while it has an accepted invoice or a payment in flight;
+//! * is refused while it has an accepted invoice, a payment in flight or a running takeover;
 //! * cancels the invoices that have an incomplete set, and no new HTLC pays any other. Those may be millions, so the proposer
 //!   cancels them afterwards.
 
@@ -42,6 +42,7 @@ impl State {
             ApplicationCommand::SpendToken(token) => {
                 self.applications.spent_tokens.spend(token, self.now.time_ms)
             }
+            ApplicationCommand::Takeover(id, command) => self.execute_takeover(*id, command),
             ApplicationCommand::PutOffer(record) => self.applications.put_offer(record, self.date_ms()),
             ApplicationCommand::SetOfferDisabled { id, disabled } => {
                 self.applications.set_offer_disabled(id, *disabled)
@@ -64,6 +65,9 @@ impl State {
     /// Returns why an application cannot be removed now, if it cannot.
     #[must_use]
     pub fn removal_obstacle(&self, id: ApplicationId) -> Option<Reason> {
+        if let Some(takeover) = self.applications.takeovers.of(id).filter(|one| one.is_running()) {
+            return Some(Reason::TakeoverRuns(takeover.open.len(), takeover.scan.node));
+        }
         let own = self.scoped(Scope::Application(id));
         let (accepted, in_flight) = (own.accepted_sets().count(), own.payments_in_flight().count());
         (self.applications.application(id).is_some() && (accepted, in_flight) != (0, 0))
@@ -82,6 +86,7 @@ impl State {
                 self.receiver(step).cancel_invoice(hash, &CancelScope::Invoice);
             }
         }
+        self.applications.takeovers.all.remove(&id);
         self.application_handler().remove(id).inspect(|_| self.sending.remove_budget(id.budget_key()))
     }
 }

@@ -7,6 +7,7 @@ impl State {
     pub fn check_invariants(&self) {
         self.sets().check_invariants();
         self.check_internal_payments();
+        self.check_takeovers();
         self.sending.check_invariants();
     }
 

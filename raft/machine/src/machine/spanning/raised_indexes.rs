@@ -18,7 +18,8 @@ impl State {
             return Err(Rejection::Invalid(Reason::IndexTooHigh(RAISED_INDEX_MAX)));
         }
         if settled > self.receiving.last_settle_index {
-            if self.receiving.skipped_settles.len() >= RAISES_MAX {
+            let taken_over = self.applications.takeovers.indexes_used;
+            if self.receiving.skipped_settles.len().saturating_sub(taken_over) >= RAISES_MAX {
                 let why = Reason::TooManyRaises(RAISES_MAX);
                 return Err(Rejection::LimitReached(why));
             }

@@ -31,6 +31,10 @@ impl State {
         if unresolved > 0 && !force {
             return invalid(Reason::NodeHasHtlcs(node, unresolved));
         }
+        if !force && let Some((_, takeover)) = self.applications.takeovers.running_at(&node) {
+            return invalid(Reason::TakeoverRuns(takeover.open.len(), node));
+        }
+        self.applications.takeovers.abandon(&node, self.now.time_ms);
         let Some(front) = self.cluster.front_nodes.get_mut(&node) else { return unknown(node) };
         front.session = None;
         front.assigned = None;

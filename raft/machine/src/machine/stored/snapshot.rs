@@ -106,6 +106,7 @@ const TAGS: Tags<State> = &[
     (100, fields!(applications.event_types)),
     // A restore sets this at any feature level, so an older version may skip it.
     (101, fields!(restore.may_lack_keys)),
+    (104, fields!(applications.takeovers)),
 ];
 
 /// The reason why a snapshot cannot be decoded.

@@ -40,6 +40,23 @@ fn application(state: &State, id: ApplicationId) -> Option<v1::Application> {
         received_msat: state.applications.received_by(id).0,
         sent_msat: totals.sent_msat,
         fees_msat: totals.fees_msat,
+        takeover: takeover(state, id),
+    })
+}
+
+fn takeover(state: &State, id: ApplicationId) -> Option<v1::InvoiceTakeover> {
+    let takeover = state.applications.takeovers.of(id)?;
+    let node = takeover.scan.node;
+    Some(v1::InvoiceTakeover {
+        front_node: state.cluster.front_node(&node).map_or_else(|| node.to_string(), |one| one.alias.clone()),
+        last_add_index: takeover.scan.add_index,
+        open_invoices: takeover.open.len() as u64,
+        settled_invoices: takeover.settled.len() as u64,
+        ended_at_ms: if takeover.is_running() {
+            0
+        } else {
+            state.cluster.calendar().date(takeover.changed_at_ms)
+        },
     })
 }
 
