@@ -40,7 +40,6 @@ pub const TAKE_OVER: MacaroonRole = MacaroonRole {
     methods: &[
         "/lnrpc.Lightning/ListInvoices",
         "/lnrpc.Lightning/LookupInvoice",
-        "/lnrpc.Lightning/SubscribeInvoices",
         "/lnrpc.Lightning/ListPayments",
         "/invoicesrpc.Invoices/SettleInvoice",
         "/invoicesrpc.Invoices/CancelInvoice",
