@@ -37,6 +37,7 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
         Mutant::HeadNotCompared | Mutant::HeadNotAwaited | Mutant::SuspensionNotStored => {
             Disaster::rolls_back(seed)
         }
+        Mutant::SendIgnoresKey => run.pays_by_key(),
         Mutant::InternalSharesInvoice => run.pays_internally(),
         Mutant::InternalSkipsJournal | Mutant::InternalIgnoresGap | Mutant::DisplacesAccepted => {
             Disaster::pays_internally(seed)

@@ -39,6 +39,9 @@ pub struct SimulateArgs {
     /// Skip the seeds without internal payments; they do not count towards --seeds
     #[arg(long, conflicts_with = "cln")]
     internal: bool,
+    /// Skip the seeds without keyed payouts; they do not count towards --seeds
+    #[arg(long, conflicts_with = "cln")]
+    keyed: bool,
     /// Skip the seeds without a Core Lightning node; they do not count towards --seeds
     #[arg(long, conflicts_with = "sending")]
     cln: bool,
@@ -85,8 +88,10 @@ impl SimulateArgs {
             let hits_all = run.all_at_once.iter().any(|(fault, _)| self.selects(*fault));
             let is_internal =
                 if self.disaster { Disaster::pays_internally(run.seed) } else { run.pays_internally() };
+            let is_keyed = if self.disaster { Disaster::pays_by_key(run.seed) } else { run.pays_by_key() };
             (!self.sending || run.sends())
                 && (!self.internal || is_internal)
+                && (!self.keyed || is_keyed)
                 && (!self.cln || run.lnds.cln)
                 && (self.all_at_once.is_none() || hits_all)
         };

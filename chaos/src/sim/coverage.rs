@@ -172,6 +172,8 @@ conditions! {
     SendAbandoned InMany "a payment stayed INITIATED until LND was restarted",
     SenderKilled Required "a replica was killed between the commit of an attempt and its request",
     SenderPaused Required "a replica was paused between the commit of an attempt and its request",
+    KeyRaced Required "an idempotency key paid one of several invoices that its calls had fetched",
+    KeyRetried Required "an idempotency key paid although one of its calls failed or timed out",
     InternalPaid Required "an internal payment succeeded",
     InternalHoldPaid Required "an internal payment was held, and its payee settled it",
     ReservedRefusedHtlc Required "an outside HTLC arrived while an internal payment had reserved its invoice",
@@ -212,6 +214,8 @@ conditions! {
     InternalAwaitedCopy Disaster "all replicas were lost while an internal payment waited for a proxy's copy of its entry",
     InternalRestored Disaster "a restore without a gap followed the success of an internal payment",
     InternalLostInGap Disaster "the books lacked an internal payment in a reported gap",
+    KeyRestored Disaster "a paid idempotency key got an answer before and after a restore",
+    KeyLost Disaster "a restored cluster refused a paid idempotency key that it did not know",
     SquatterDisplaced Disaster "a stateless invoice was paid although a hold invoice had its hash",
     SquatterKept Disaster "a hold invoice with the hash of a stateless invoice was settled",
 }

@@ -3,16 +3,19 @@
 //! * `withdrawals`: grants the budgets, and draws the invoices to pay.
 //! * `application`: pays one invoice, as an application that refunds its user does.
 //! * `own`, `own_checks`: the payments of the cluster's own invoices, in the runs with internal payments.
+//! * `keyed`: the payouts with `Pay` and an idempotency key.
 //! * `api`: authenticates the other clients, and records when replicas handle send calls.
 //! * `trap`: catches a replica between the commit of an attempt and its request to LND.
 
 mod api;
 mod application;
+mod keyed;
 mod own;
 mod own_checks;
 mod trap;
 mod withdrawals;
 
+pub use keyed::KeyedPayouts;
 pub use own::OwnPayments;
 pub use trap::SendRequestHold;
 

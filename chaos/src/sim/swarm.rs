@@ -189,6 +189,12 @@ impl RunConfig {
         self.sends() && self.lnds.proxies
     }
 
+    /// Returns whether a client also makes payouts with idempotency keys, which need the newest feature level.
+    #[must_use]
+    pub fn pays_by_key(&self) -> bool {
+        self.sends() && !self.has(FaultKind::Upgrade) && random::stream(self.seed, "keyed").random_ratio(1, 3)
+    }
+
     /// Returns the replicas' timer settings.
     #[must_use]
     pub fn timing(&self) -> Timing {

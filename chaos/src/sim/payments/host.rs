@@ -88,6 +88,12 @@ impl PaymentsHost {
         self.attacks.try_send(attack).is_ok()
     }
 
+    /// Returns the host's network endpoint.
+    #[must_use]
+    pub fn port(&self) -> Option<NetEndpoint> {
+        self.host.port().cloned()
+    }
+
     /// Returns a new channel from this host to a gRPC address.
     #[must_use]
     pub fn channel(&self, address: &str) -> Option<PeerChannel> {

@@ -23,7 +23,7 @@ const TRIES_MAX: usize = 3;
 const TIMEOUTS_S: [i32; 8] = [1, 2, 3, 3, 3, 5, 10, 0];
 
 /// The time for which an application usually waits for a call's result.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An application that pays one invoice. Each of its calls goes to a random replica.
 pub(super) struct Application {

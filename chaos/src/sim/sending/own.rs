@@ -183,7 +183,7 @@ impl OwnPayments {
             self.log(format_args!("the reconciliation fails: {status}"));
             sleep(RETRY_DELAY).await;
         }
-        while self.state.lock().running > 0 {
+        while self.sending.state.lock().waiting > 0 {
             self.fail_unsent(&admin).await;
             sleep(RETRY_DELAY).await;
         }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 pub(super) const BUDGET_ADMIN_KEY: u64 = 1_000;
 /// The root key of the budget with index 0.
-const FIRST_BUDGET_KEY: u64 = 1_001;
+pub(super) const FIRST_BUDGET_KEY: u64 = 1_001;
 
 /// An amount that is above the balance of every node.
 const TOO_MUCH_MSAT: u64 = 150_000_000_000;
@@ -143,7 +143,7 @@ fn terms_of(invoice: &ForeignInvoice) -> (PaymentHash, u64, String) {
     (invoice.hash(), invoice.amount_msat.unwrap_or(0), invoice.encode())
 }
 
-fn draw_behavior(rng: &mut StdRng, success: RouteResult) -> PayeeBehavior {
+pub(super) fn draw_behavior(rng: &mut StdRng, success: RouteResult) -> PayeeBehavior {
     PayeeBehavior {
         failing_routes: if rng.random_bool(0.25) { rng.random_range(1..=3) } else { 0 },
         result: match rng.random_range(0..20) {

@@ -7,7 +7,7 @@
 //! * `operator`: backups and restores. `old_cluster`: what the lost cluster had, and the return of its majority.
 //! * `rollback`: volumes from a snapshot, before the replicas are lost. `outage`: replicas that return after all expiries.
 //! * `restart`: a restart of everything, after which the cluster must serve by itself.
-//! * `internal`: the applications that pay each other.
+//! * `internal`: the applications that pay each other, and the keyed payouts.
 //! * `audit`: the end of a run, which collects the records for [`crate::check::disaster`].
 
 mod audit;
@@ -29,7 +29,7 @@ use crate::sim::coverage::Coverage;
 use crate::sim::host::{CrashKind, Host, HostId};
 use crate::sim::lnd::{LndHost, SimChain};
 use crate::sim::net::{NetConditions, NetEndpoint, Network};
-use crate::sim::sending::{OwnPayments, SendingWorkload};
+use crate::sim::sending::{KeyedPayouts, OwnPayments, SendingWorkload};
 use crate::sim::swarm::{FaultKind, RunConfig};
 use crate::sim::time::SimTime;
 use crate::sim::trace::{self, Trace};
@@ -91,6 +91,8 @@ pub struct Disaster {
     /// Both are `None` in a run without internal payments.
     sending: Option<SendingWorkload>,
     own: Option<OwnPayments>,
+    /// `None` in a run without keyed payouts. Only runs with internal payments have them.
+    keyed: Option<KeyedPayouts>,
     faults: FaultPlan,
     backups: Vec<Backup>,
     /// The gaps that have been logged.
@@ -150,6 +152,8 @@ impl Disaster {
         let replicas = FIRST_MEMBERS.map(|id| payments::client(&port, &api_of(id)));
         let channels = || FIRST_MEMBERS.map(|id| payments::channel(&port, &api_of(id))).into();
         let own = sending.clone().map(|sending| OwnPayments::new(sending, channels(), &lnds, trace.clone()));
+        let keyed = sending.clone().filter(|_| config.pays_by_key());
+        let keyed = keyed.map(|sending| KeyedPayouts::new(sending, channels(), trace.clone()));
         let shop = MerchantWorkload::new(
             &clients,
             replicas.into(),
@@ -177,6 +181,7 @@ impl Disaster {
             shop,
             sending,
             own,
+            keyed,
             faults,
             backups: Vec::new(),
             gaps: Vec::new(),
@@ -198,6 +203,11 @@ impl Disaster {
     /// Returns whether the runs of this seed have internal payments.
     pub(crate) fn pays_internally(seed: u64) -> bool {
         configuration(seed).pays_internally()
+    }
+
+    /// Returns whether the runs of this seed have keyed payouts.
+    pub(crate) fn pays_by_key(seed: u64) -> bool {
+        configuration(seed).pays_by_key()
     }
 
     /// Loses all replicas once or twice, each time after at most `time` with payments and faults.
@@ -228,6 +238,7 @@ impl Disaster {
         if let Some(own) = self.own.clone() {
             self.call("the set-up of internal payments", own.prepare())??;
         }
+        self.start_keyed_payouts();
         self.take_backup()?;
         if self.config.seed.is_multiple_of(MISTAKE_EVERY) {
             self.restore_by_mistake()?;

@@ -6,7 +6,7 @@ use super::replica_host::{self, ReplicaHost, RunningReplica, SharedReplicaConfig
 use crate::lndsim::core::Command;
 use crate::sim::lnd::{FORWARD_CHANNEL, LndHost, RunningLnd, SimChain};
 use crate::sim::payments::{BlindedIssuer, PaymentWorkload, PaymentsHost, RECEIVER};
-use crate::sim::sending::{OwnPayments, SendingWorkload};
+use crate::sim::sending::{KeyedPayouts, OwnPayments, SendingWorkload};
 use crate::sim::trace::{self, Trace};
 use crate::sim::{coverage::Coverage, host::HostId, net::Network};
 use crate::sim::{swarm::FaultTarget, swarm::RunConfig, time::SimTime};
@@ -61,8 +61,27 @@ pub(super) struct Environment {
     pub(super) sending: Option<SendingWorkload>,
     /// `None` in a run without internal payments.
     pub(super) own: Option<OwnPayments>,
+    /// `None` in a run without keyed payouts.
+    pub(super) keyed: Option<KeyedPayouts>,
     pub(super) proposed: ProposalRecord,
     pub(super) violations: Violations,
+}
+
+/// Sets the network conditions between the replicas and the other hosts.
+fn connect_to_replicas(
+    swarm: &RunConfig,
+    network: &Network,
+    hosts: &[ReplicaHost],
+    lnds: &[LndHost],
+    clients: HostId,
+) {
+    let of_lnds = lnds.iter().map(|lnd| (lnd.host_id(), front_nodes::of_lnds(swarm)));
+    for (at, conditions) in of_lnds.chain([(clients, front_nodes::of_clients(swarm))]) {
+        for replica in hosts.iter().map(ReplicaHost::host_id) {
+            network.set_conditions(at, replica, Some(conditions.clone()));
+            network.set_conditions(replica, at, Some(conditions.clone()));
+        }
+    }
 }
 
 impl Environment {
@@ -91,17 +110,12 @@ impl Environment {
         let cluster = SharedReplicaConfig::new(&ids, dir, &swarm, fronts, sending.clone());
         let hosts: Vec<ReplicaHost> =
             ids.iter().map(|id| ReplicaHost::new(*id, &cluster, &network, &swarm)).collect();
-        let of_lnds = lnds.iter().map(|lnd| (lnd.host_id(), front_nodes::of_lnds(&swarm)));
-        for (at, conditions) in of_lnds.chain([(clients, front_nodes::of_clients(&swarm))]) {
-            for replica in hosts.iter().map(ReplicaHost::host_id) {
-                network.set_conditions(at, replica, Some(conditions.clone()));
-                network.set_conditions(replica, at, Some(conditions.clone()));
-            }
-        }
+        connect_to_replicas(&swarm, &network, &hosts, &lnds, clients);
         let payments = PaymentWorkload::new(seed, swarm.payments.clone());
         let peers = lnds.iter().map(LndHost::peer).collect();
         let replicas = ids.iter().map(|id| (*id, replica_host::api_of(*id))).collect();
         network.name(&RECEIVER.to_string(), clients);
+        network.name(&KeyedPayouts::SERVER.to_string(), clients);
         let payers = PaymentsHost::start(
             clients,
             &network,
@@ -118,6 +132,11 @@ impl Environment {
         let own = sending.clone().filter(|_| swarm.pays_internally());
         let own = own.map(|sending| OwnPayments::new(sending, channels(), &lnds, trace.clone()));
         own.iter().for_each(|own| drop(payers.call(Box::pin(own.clone().enable()))));
+        let keyed = sending.clone().filter(|_| swarm.pays_by_key());
+        let keyed = keyed.map(|sending| KeyedPayouts::new(sending, channels(), trace.clone()));
+        if let Some((keyed, port)) = keyed.clone().zip(payers.port()) {
+            drop(payers.call(Box::pin(keyed.run(port))));
+        }
         Self {
             swarm,
             cluster_id,
@@ -133,6 +152,7 @@ impl Environment {
             blinded,
             sending,
             own,
+            keyed,
             proposed,
             violations,
         }

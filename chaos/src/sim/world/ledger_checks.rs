@@ -9,8 +9,9 @@ use super::direct_payments::is_own;
 use super::environment::Environment;
 use super::front_nodes::FrontNodeConfig;
 use super::replica_host::RunningReplica;
-use crate::sim::coverage::Condition;
+use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::lnd::{FORWARD_CHANNEL, LndHost};
+use crate::sim::{sending::SendingWorkload, swarm::RunConfig};
 use copy::ClusterCopy;
 use mux_proto::lndsim::v1::HtlcEntry;
 use mux_proto::mux::v1::ExportLedgerResponse;
@@ -36,7 +37,7 @@ struct Row {
 /// Checks the ledger after an ordinary run.
 pub(super) fn check_ledger(env: &Environment) {
     let mut moved = incoming(&env.lnds, &[]);
-    add_outgoing(env, &mut moved);
+    add_outgoing(&mut moved, &env.lnds, env.sending.as_ref(), &env.swarm, &env.coverage);
     let fronts = FrontNodeConfig::new(&env.swarm, &env.lnds);
     env.report(compare(env.ahead(), &fronts, &moved, env.chain.height()));
 }
@@ -109,18 +110,24 @@ pub(super) fn incoming(lnds: &[LndHost], gaps: &[RestoreGap]) -> Movements {
 }
 
 /// Subtracts the settled HTLCs that the nodes have sent, and their fees.
-fn add_outgoing(env: &Environment, moved: &mut Movements) {
-    let withdrawals = env.sending.as_ref().map(|sending| sending.history().withdrawals).unwrap_or_default();
+pub(super) fn add_outgoing(
+    moved: &mut Movements,
+    lnds: &[LndHost],
+    sending: Option<&SendingWorkload>,
+    swarm: &RunConfig,
+    coverage: &Coverage,
+) {
+    let withdrawals = sending.map(|sending| sending.history().withdrawals).unwrap_or_default();
     let requested: BTreeMap<_, _> =
         withdrawals.iter().map(|(hash, one)| (&hash.0[..], one.amount_msat)).collect();
     // Below this level, a partly settled payment counts with its whole amount.
-    let may_count_whole = env.swarm.first_level() < level::SINCE.sent_amounts;
-    for lnd in &env.lnds {
+    let may_count_whole = swarm.first_level() < level::SINCE.sent_amounts;
+    for lnd in lnds {
         for payout in
             lnd.running().into_iter().flat_map(|node| node.payouts().payouts).filter(|one| !one.is_foreign)
         {
             let whole_msat = requested.get(&payout.payment_hash[..]).copied().unwrap_or(payout.amount_msat);
-            env.coverage.met_if(Condition::SendPartlySettled, payout.amount_msat < whole_msat);
+            coverage.met_if(Condition::SendPartlySettled, payout.amount_msat < whole_msat);
             let most_msat = if may_count_whole { whole_msat } else { payout.amount_msat };
             let net = |msat: u64| -(msat + payout.fee_msat).cast_signed();
             add(moved, lnd, &payout.payment_hash, net(most_msat), net(payout.amount_msat));

@@ -4,7 +4,8 @@
 use super::environment::{Driver, Environment};
 use super::{CHECK_INTERVAL, World, lnd_faults, sending_faults};
 use crate::check::sending::{Payout, SendHistory};
-use crate::sim::{coverage::Condition, sending::SendingWorkload};
+use crate::sim::coverage::{Condition, Coverage};
+use crate::sim::{lnd::LndHost, sending::SendingWorkload};
 use mux_raft::machine::sending::{Attempt, FailureReason, Outcome, OutgoingPayment};
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeSet;
@@ -24,11 +25,12 @@ impl World {
         if !self.env.is_fine() {
             return;
         }
-        let (history, payouts) = (sending.history(), payouts(&self.env));
-        let mut problems = match self.env.own.as_ref().zip(self.env.ahead()) {
+        let (history, payouts) = (sending.history(), payouts(&self.env.lnds, &self.env.coverage));
+        let mut problems = self.env.keyed.as_ref().map(|keyed| keyed.check(&payouts)).unwrap_or_default();
+        problems.extend(match self.env.own.as_ref().zip(self.env.ahead()) {
             Some((own, seen)) => own.check(&seen.replica.cell(), &self.env.lnds, payouts),
             None => history.check(&payouts),
-        };
+        });
         match unfinished.map_or_else(|| outgoing_payments(&self.env), Err) {
             Ok(payments) => {
                 problems.extend(find_repeats(&payments, sending.trap.requests()));
@@ -85,11 +87,11 @@ impl World {
 }
 
 /// Returns all money that has left the front nodes for the cluster.
-fn payouts(env: &Environment) -> Vec<Payout> {
+pub(super) fn payouts(lnds: &[LndHost], coverage: &Coverage) -> Vec<Payout> {
     let mut all = Vec::new();
-    for lnd in &env.lnds {
+    for lnd in lnds {
         let node = lnd.running().map(|node| node.payouts()).unwrap_or_default();
-        env.coverage.met_times(Condition::SendExpired, node.refused_requests.into());
+        coverage.met_times(Condition::SendExpired, node.refused_requests.into());
         all.extend(node.payouts.into_iter().filter(|payout| !payout.is_foreign).map(|payout| Payout {
             node: lnd.alias().to_owned(),
             hash: PaymentHash::try_from(payout.payment_hash.as_ref()).expect("a hash should have 32 bytes"),

@@ -65,7 +65,14 @@ impl Disaster {
     fn check_ledger(&self, records: &FinalRecords) -> Vec<String> {
         let members = self.hosts[..self.members].iter().filter_map(ReplicaHost::replica);
         let ahead = members.max_by_key(|one| one.applied_index());
-        let moved = ledger_checks::incoming(&self.lnds, &records.gaps);
+        let mut moved = ledger_checks::incoming(&self.lnds, &records.gaps);
+        ledger_checks::add_outgoing(
+            &mut moved,
+            &self.lnds,
+            self.sending.as_ref(),
+            &self.config,
+            &self.coverage,
+        );
         ledger_checks::compare(ahead, &self.fronts, &moved, self.chain.height())
     }
 

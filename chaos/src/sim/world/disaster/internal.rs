@@ -5,7 +5,9 @@ use crate::check::disaster::{FinalRecords, IssuedInvoice};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostId;
 use crate::sim::random;
+use crate::sim::sending::KeyedPayouts;
 use crate::sim::world::replica_host::ReplicaHost;
+use crate::sim::world::sending_checks;
 use mux_raft::machine::State;
 use mux_raft::machine::receiving::internal::INTERNAL_CHAN_ID;
 use mux_raft::types::{CircuitKey, NodePubkey};
@@ -24,6 +26,13 @@ impl Disaster {
     pub(super) fn start_own_order(&self) {
         if let Some(own) = self.own.as_ref().filter(|_| self.members > 0 && !self.shop.is_closed()) {
             self.clients.spawn(own.at_first(self.members).order());
+        }
+    }
+
+    pub(super) fn start_keyed_payouts(&self) {
+        if let Some(keyed) = self.keyed.clone() {
+            self.network.name(&KeyedPayouts::SERVER.to_string(), self.clients.id());
+            self.clients.spawn(keyed.run(self.port.clone()));
         }
     }
 
@@ -56,8 +65,12 @@ impl Disaster {
         }
     }
 
-    /// Reconciles the outgoing payments, and pays every own invoice again.
+    /// Reconciles the outgoing payments, repeats every idempotency key, and pays every own invoice again.
     pub(super) fn finish_own_payments(&mut self) -> Result<(), String> {
+        // `pay_all_again` waits for the keyed payouts, which end only after this call.
+        if let Some(sending) = self.sending.as_ref().filter(|_| self.keyed.is_some()) {
+            sending.stop();
+        }
         let own = self.own.as_ref().map(|own| own.at_first(self.members).pay_all_again());
         let Some(task) = own.and_then(|own| self.clients.spawn(own)) else { return Ok(()) };
         for _ in 0..FINISH_WITHIN_S {
@@ -70,7 +83,7 @@ impl Disaster {
         Err(format!("internal: the payments did not end within {FINISH_WITHIN_S} s without faults"))
     }
 
-    /// Returns the violations in the own invoices, and adds these to the records, so that the other checks cover them too.
+    /// Returns the violations in the keyed payouts and the own invoices. Adds the latter to the records, so that the other checks cover them too.
     pub(super) fn check_own_payments(&self, records: &mut FinalRecords) -> Vec<String> {
         let Some((own, leader)) = self.own.as_ref().zip(self.leader()) else { return Vec::new() };
         let cell = leader.replica.cell();
@@ -82,6 +95,8 @@ impl Disaster {
         let issued =
             |(hash, amount_msat)| (hash, IssuedInvoice { amount_msat, restores: 0, is_paid_out: false });
         self.shop.history().invoices.extend(own.amounts().into_iter().map(issued));
-        own.check(&cell, &self.lnds, Vec::new())
+        let payouts = sending_checks::payouts(&self.lnds, &self.coverage);
+        let of_keys = self.keyed.as_ref().map(|keyed| keyed.check(&payouts)).unwrap_or_default();
+        [of_keys, own.check(&cell, &self.lnds, payouts)].concat()
     }
 }

@@ -4,6 +4,7 @@ use super::{Disaster, FrontNodeConfig, SharedReplicaConfig};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostClock;
 use crate::sim::lnd::SimLndConnector;
+use crate::sim::sending::KeyedPayouts;
 use mux_raft::archive::{Archive, MemoryArchive};
 use mux_raft::backup::{
     BackupFrames, BackupLabel, ReplayLimit, RestoreError, RestorePlan, VerifiedBackup, inspect,
@@ -156,6 +157,7 @@ impl Disaster {
             self.faults.may_lack_internal |= replay != ReplayLimit::NONE || self.old.copied.is_none();
             own.note_restore(&gaps);
         }
+        self.keyed.iter().for_each(KeyedPayouts::note_restore);
         self.check_replay(&recovered, replay == ReplayLimit::NONE)?;
         self.expect_old_majority(&recovered);
         self.coverage.met_if(Condition::RestoredWithoutGap, gaps.is_empty() && !void_open);
