@@ -40,6 +40,8 @@
 
 #[path = "machine_properties/actions.rs"]
 mod actions;
+#[path = "log_fixtures/annotations.rs"]
+mod annotations;
 #[path = "log_fixtures/applications.rs"]
 mod applications;
 #[path = "replica/cluster.rs"]

@@ -63,6 +63,18 @@ describe("answering a customer", () => {
     await audit(page, "search-phone");
   });
 
+  test("a reference finds its invoice, whose page shows it and the metadata as text", async () => {
+    const own = ["--reference", "order-4711", "--metadata", "customer=<b>Zoë</b>"];
+    const { hash } = await demo.json("invoice", "add", "21sat", ...own);
+    const page = await demo.page("invoices");
+    await page.getByRole("searchbox").fill("order-4711");
+    await click(page, "Find");
+    await sees(page, hash.slice(0, 10));
+    await go(page, `invoices/${hash}`);
+    await sees(page, "<b>Zoë</b>");
+    assert.match(await page.locator("dl").innerText(), /Reference\s+order-4711\s+Metadata\s+customer: /);
+  });
+
   test("every runbook is shown without markup, and a skipped check has its section", async () => {
     const page = await demo.page("overview", { viewport: PHONE });
     for (const file of readdirSync(new URL("../../../deploy/runbooks", import.meta.url))) {

@@ -659,7 +659,7 @@ mod tests {
             assert_eq!(permissions.is_none(), path.starts_with("/lnrpc.State/"), "{path}");
             assert_eq!(
                 *permissions == Some(ANY_MACAROON),
-                is_payment || is_login || *path == FETCH_INVOICE,
+                is_payment || is_login || [FETCH_INVOICE, PAY].contains(path),
                 "{path}"
             );
         }

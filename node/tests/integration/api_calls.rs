@@ -21,6 +21,7 @@ mod macaroons;
 mod offer_service;
 mod owned_invoices;
 mod quorum;
+mod references;
 mod rest;
 mod revoked_streams;
 pub(crate) mod server;

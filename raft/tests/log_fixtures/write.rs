@@ -1,6 +1,7 @@
 //! Writes the fixtures of the current feature level.
 
 use crate::actions::ScenarioStep;
+use crate::annotations::commands_of_annotations;
 use crate::applications::commands_of_applications;
 use crate::cluster::Cluster;
 use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
@@ -88,6 +89,7 @@ pub(crate) fn history() -> FixtureReplayer {
         commands_of_definition(),
         commands_of_internal_payments(&machine.state),
         vec![tick_with_term_id(), report_of_hold_support(&machine.state)],
+        commands_of_annotations(&machine.state),
     ];
     for command in later.concat() {
         // Append the command twice, because `append` gives some entries an earlier request id, and those are not

@@ -49,7 +49,7 @@ fn paying_an_offer(feature_level: u16) -> MachineHarness {
 }
 
 /// Returns each record in the archive with its extension, and checks that the stored bytes are complete.
-fn stored(world: &MachineHarness) -> Vec<(Vec<u8>, ArchiveRecord, RecordExtension)> {
+pub(super) fn stored(world: &MachineHarness) -> Vec<(Vec<u8>, ArchiveRecord, RecordExtension)> {
     let tip = *world.state.books.archive_tip();
     let chunk = world.archive.chunk(tip.first, tip.next, usize::MAX).unwrap();
     let check = |(number, bytes): (u64, Vec<u8>)| {

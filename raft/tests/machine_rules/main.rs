@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod annotations;
 mod applications;
 mod archive;
 mod bolt12_offers;

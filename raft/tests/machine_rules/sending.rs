@@ -2,6 +2,7 @@
 
 mod internal;
 mod isolation;
+mod keys;
 
 use super::*;
 use mux_raft::consensus::StateCell;

@@ -39,6 +39,7 @@ mod payments;
 mod proxy;
 mod readme_support;
 mod receipts;
+mod references;
 mod refusals;
 mod released_files;
 mod restore;

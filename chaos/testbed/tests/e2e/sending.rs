@@ -6,6 +6,7 @@ mod canceling;
 mod clocks;
 mod internal_payments;
 mod maintenance;
+mod pay;
 mod restores;
 mod shares;
 mod slow_nodes;

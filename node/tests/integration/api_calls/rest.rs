@@ -110,3 +110,48 @@ async fn rest_errors_have_lnds_status_codes_and_format() {
     let (status, refused) = call(&server, "POST", "/v1/invoices", &macaroon, r#"{"valu":1}"#).await;
     assert_eq!((status, &refused["code"]), (400, &json!(3)), "{refused}");
 }
+
+fn admin_header(server: &Server) -> String {
+    let macaroon = hex::encode(std::fs::read(&server.files.admin_macaroon).unwrap());
+    format!("Grpc-Metadata-macaroon: {macaroon}\r\n")
+}
+
+#[tokio::test]
+async fn a_route_honours_an_idempotency_key_or_refuses_it_unless_repeating_it_is_harmless() {
+    let server = Server::start().await;
+    let once = admin_header(&server) + "Idempotency-Key: order-17\r\n";
+    let asked = r#"{"amount_msat":"2500","reference":"order-17","metadata":{"table":"4"}}"#;
+    let (status, made) = call(&server, "POST", "/mux/v1/invoices", &once, asked).await;
+    assert_eq!(status, 200, "{made}");
+    assert_eq!(call(&server, "POST", "/mux/v1/invoices", &once, asked).await.1["hash"], made["hash"]);
+    let (_, listed) = call(&server, "GET", "/mux/v1/invoices?reference=order-17", &once, "").await;
+    let [found] = listed["invoices"].as_array().unwrap().as_slice() else { panic!("{listed}") };
+    assert_eq!((&found["hash"], &found["metadata"]), (&made["hash"], &json!({ "table": "4" })));
+    let cancel = json!({ "hash": made["hash"] }).to_string();
+    assert_eq!(call(&server, "POST", "/mux/v1/invoice/cancel", &once, &cancel).await.0, 200);
+
+    for path in ["/mux/v1/offers/fetch", "/v2/router/send"] {
+        let request = format!(
+            "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{once}Content-Length: 2\r\n\r\n{{}}"
+        );
+        let answer = ask_over_http1(&server, &["http/1.1"], &request).await;
+        assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("cannot honour"), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_hash_is_accepted_in_hexadecimal_and_in_base64_with_an_unescaped_plus() {
+    let server = Server::start().await;
+    let (macaroon, in_hex) = (admin_header(&server), hex::encode([0xfb; 32]));
+    let in_base64 = base64::engine::general_purpose::STANDARD.encode([0xfb; 32]);
+    assert!(in_base64.starts_with("+/"));
+    let hold = json!({ "amount_msat": "2500", "payment_hash": in_hex }).to_string();
+    let (status, made) = call(&server, "POST", "/mux/v1/invoices", &macaroon, &hold).await;
+    assert_eq!((status, &made["hash"]), (200, &json!(in_base64)), "{made}");
+    for hash in [&in_hex, &in_hex.to_uppercase(), &in_base64] {
+        let (_, found) = call(&server, "GET", &format!("/mux/v1/invoice?hash={hash}"), &macaroon, "").await;
+        assert_eq!(found["invoice"]["hash"], made["hash"], "{hash}: {found}");
+        let path = format!("/v2/invoices/lookup?payment_hash={hash}");
+        assert_eq!(call(&server, "GET", &path, &macaroon, "").await.1["r_hash"], made["hash"], "{hash}");
+    }
+}

@@ -203,8 +203,9 @@ async fn retention_removes_a_description_but_changes_no_amount_in_the_export_or_
     let export = ["ledger", "export", "--format", "jsonl"];
     let before = text(&succeeded(muxcli(&server, &export).await).stdout);
     let preimage = "0000000000000001".repeat(4);
-    let last_columns =
-        format!(r#""payer_note":"","internal":"no","on_chain":"no","payee":"","preimage":"{preimage}"}}"#);
+    let last_columns = format!(
+        r#""on_chain":"no","payee":"","preimage":"{preimage}","lightning_address":"","reference":"","metadata":""}}"#
+    );
     assert!(before.contains("for Alice") && before.trim_end().ends_with(&last_columns), "{before}");
 
     prune(&server);
@@ -280,4 +281,31 @@ async fn the_export_format_is_derived_from_the_output_file_extension() {
     let refused = muxcli(&server, &["ledger", "export", "--output", workbook.to_str().unwrap()]).await;
     assert_stderr(&refused, "name a .csv file");
     assert!(!workbook.exists());
+}
+
+#[tokio::test]
+async fn a_row_has_the_reference_the_metadata_and_the_address_next_to_its_payers_comment() {
+    let lnurl = json!({ "domain": "pay.example", "names": [{ "name": "shop", "comment_max": 20 }] });
+    let lnurl = serde_json::from_value(lnurl).unwrap();
+    let server = Server::start_with(ServerOptions { auto_settle: true, lnurl, ..Default::default() }).await;
+    let add = ["invoice", "add", "5sat", "-d", "tea", "--reference=order-17", "--metadata=a=1=2", "--json"];
+    let added: Value = serde_json::from_slice(&succeeded(muxcli(&server, &add).await).stdout).unwrap();
+    let tip = server.lnurl("/.well-known/lnurlp/shop/invoice?amount=5000&comment=thanks").await;
+    for (htlc_id, request) in [(1, &added["payment_request"]), (2, &tip["pr"])] {
+        server.deliver(1, htlc_id, request.as_str().unwrap(), 5_000, 5_000);
+        server.finish(1, htlc_id, FinalOutcome::Settled);
+    }
+    let export = succeeded(muxcli(&server, &["ledger", "export", "--format", "jsonl"]).await);
+    let columns = |line: &str| {
+        let row: Value = serde_json::from_str(line).unwrap();
+        json!(
+            ["description", "payer_note", "lightning_address", "reference", "metadata"]
+                .map(|name| &row[name])
+        )
+    };
+    let expected = json!([
+        ["tea", "", "", "order-17", "{\"a\":\"1=2\"}"],
+        ["shop@pay.example", "thanks", "shop@pay.example", "", ""],
+    ]);
+    assert_eq!(text(&export.stdout).lines().map(columns).collect::<Value>(), expected);
 }

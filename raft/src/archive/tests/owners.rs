@@ -1,13 +1,14 @@
-//! The indexes of owned records.
+//! The indexes of records that have an owner, a reference or an idempotency key.
 
 use super::contract::on_both;
 use super::generator::{RecordGenerator, event, hash, invoice};
+use crate::archive::keys::{keyed_payment_key, reference_key};
 use crate::archive::{Archive, DiskArchive, InvoiceOrder, InvoicePage};
 use crate::latch::FatalErrorLatch;
-use crate::machine::model::InvoiceTerms;
-use crate::machine::model::archive::{ArchiveRecord, NewRecord, roll};
+use crate::machine::model::archive::{ArchiveRecord, ArchiveTip, NewRecord, roll};
+use crate::machine::model::{Annotation, InvoiceTerms, PayDetails, PaymentKey};
 use crate::machine::sending::{AttemptTag, OutgoingPayment};
-use crate::types::{ApplicationId, Msat};
+use crate::types::{ApplicationId, Msat, Scope};
 use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -127,5 +128,48 @@ fn a_payment_with_its_owner_in_the_extension_is_found_by_that_owner() {
         assert_eq!(archive.record(0).unwrap().0, record);
         assert!(archive.has_extension(0).unwrap());
         assert_eq!(newest(archive, 0..1, InvoiceOrder::Payments), [5]);
+    });
+}
+
+#[test]
+fn keys_and_references_find_their_records_although_hold_invoices_have_their_index_keys_as_hashes() {
+    on_both(|archive, mut maker, settle| {
+        let annotation = Annotation::new("order-17".into(), []).unwrap();
+        let keyed = |owner: u8| {
+            let key = Some(PaymentKey { id: [owner; 32], request: [0; 32] });
+            let details = PayDetails { key, annotation: annotation.clone(), recipient: None };
+            OutgoingPayment { details, ..payment(owner.into(), owner.into()) }
+        };
+        let scopes = [Scope::Cluster, Scope::Application(app(1)), Scope::Application(app(2))];
+        let keys = scopes.map(|scope| reference_key(scope, "order-17"));
+        let [mut early, mut annotated, mut late] = [1, 2, 3].map(invoice);
+        (early.invoice.hash, late.invoice.hash) = (keys[0], keyed_payment_key(&[1; 32]));
+        annotated.invoice.annotation.clone_from(&annotation);
+        let records = [
+            ArchiveRecord::Invoice(Box::new(early.clone())),
+            ArchiveRecord::Invoice(Box::new(annotated)),
+            ArchiveRecord::Payment(Box::new(keyed(1))),
+            ArchiveRecord::RefusedPayment(Box::new(keyed(2))),
+            ArchiveRecord::Invoice(Box::new(late.clone())),
+        ];
+        archive.append(records.clone().map(|record| maker.record(record)).into()).unwrap();
+        let newest_first = |numbers: &[usize]| Vec::from_iter(numbers.iter().map(|at| records[*at].clone()));
+        let tip = maker.tip;
+        for written in [2, 5, 5] {
+            let found = [1, 2, 3].map(|id| archive.keyed_payment(&tip, &[id; 32]).unwrap());
+            assert_eq!(found, [Some(keyed(1)), Some(keyed(2)), None]);
+            let found = keys.map(|key| archive.with_key(&tip, key, 9).unwrap());
+            assert_eq!(found, [newest_first(&[3, 2, 1, 0]), newest_first(&[2]), newest_first(&[3])]);
+            assert_eq!(archive.with_key(&tip, keys[0], 2).unwrap(), newest_first(&[3, 2]));
+            for impostor in [&early, &late] {
+                assert_eq!(archive.invoice(&tip, &impostor.invoice.hash).unwrap().as_ref(), Some(impostor));
+            }
+
+            let narrow = ArchiveTip { first: 1, next: 2, ..tip };
+            assert_eq!(archive.with_key(&narrow, keys[0], 9).unwrap(), newest_first(&[1]));
+            assert_eq!(archive.invoice(&narrow, &keys[0]).unwrap(), None);
+            assert_eq!(archive.keyed_payment(&narrow, &[1; 32]).unwrap(), None);
+            settle(written);
+        }
     });
 }
