@@ -142,13 +142,11 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Restore(RestoreCommand::Finish(args)) => {
             return Box::pin(restore::finish(&mut client, args, json, formats)).await;
         }
-        Command::Restore(RestoreCommand::Accept { lost_keys: true, .. }) => {
-            backup::accept_lost_keys(&client, json).await?
-        }
-        Command::Restore(RestoreCommand::Accept { gaps: true, .. }) => {
-            backup::accept_gaps(&client, json).await?
-        }
-        Command::Restore(RestoreCommand::Accept { .. }) => backup::accept(&mut client, json).await?,
+        Command::Restore(RestoreCommand::Accept { gaps, lost_keys }) => match (gaps, lost_keys) {
+            (true, _) => backup::accept_gaps(&client, json).await?,
+            (_, true) => backup::accept_lost_keys(&client, json).await?,
+            _ => backup::accept(&mut client, json).await?,
+        },
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,
         Command::Cluster(command) => run_cluster(&mut client, command, json).await?,
         Command::Member(command) => member::run(&mut client, command, json).await?,
@@ -166,9 +164,7 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         | Command::Doctor { .. }
         | Command::Decode { .. }
         | Command::Completion { .. }
-        | Command::Lnurl { .. } => {
-            return Ok(());
-        }
+        | Command::Lnurl { .. } => return Ok(()),
     };
     output::print(&text)
 }

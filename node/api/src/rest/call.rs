@@ -116,7 +116,8 @@ fn request<B>(path: PathAndQuery, metadata: HeaderMap, body: B) -> http::Request
 }
 
 /// The fields of 32 bytes that webhooks, exports and `muxcli` show in hexadecimal.
-const HASH_FIELDS: [&str; 6] = ["hash", "r_hash", "payment_hash", "set_id", "preimage", "description_hash"];
+const HASH_FIELDS: [&str; 7] =
+    ["hash", "r_hash", "payment_hash", "set_id", "preimage", "description_hash", "offer_hash"];
 
 /// Reads the hashes again that were given as 64 hexadecimal digits, which are also the base64 of 48 bytes.
 fn with_hex_hashes(mut message: DynamicMessage) -> DynamicMessage {

@@ -130,21 +130,10 @@ pub(super) async fn run(
     as_json: bool,
 ) -> Result<String, Failure> {
     match command {
-        WebhookCommand::Add { url, description, app, payments, events } => {
-            let application = app.unwrap_or_default();
-            add(
-                client,
-                AddWebhookRequest {
-                    url,
-                    description,
-                    paused: false,
-                    application,
-                    payments,
-                    event_types: events,
-                },
-                as_json,
-            )
-            .await
+        WebhookCommand::Add { url, description, app, payments, events: event_types } => {
+            let (application, paused) = (app.unwrap_or_default(), false);
+            let request = AddWebhookRequest { url, description, paused, application, payments, event_types };
+            add(client, request, as_json).await
         }
         WebhookCommand::List => {
             let webhooks = list(client).await?;

@@ -30,6 +30,8 @@ pub enum PayLinkError {
     Address,
     #[error("a character of this LNURL is wrong or missing: copy the whole LNURL again")]
     Damaged,
+    #[error("this is a node's address, which cannot be paid: ask for an invoice")]
+    Node,
 }
 
 /// Bech32 without its limit on the length.
@@ -56,6 +58,9 @@ pub fn parse_pay_link(text: &str) -> Result<Option<PayLink>, PayLinkError> {
     let address = lower.replace("%40", "@");
     if let Some((user, domain)) = address.split_once('@') {
         let plain = user.trim_start_matches('₿');
+        if plain.len() == 66 && plain.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(PayLinkError::Node);
+        }
         let has_only = |part: &str, marks: &[u8]| {
             part.starts_with(|first: char| first != '.')
                 && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || marks.contains(&byte))
@@ -108,6 +113,10 @@ mod tests {
             assert_eq!(parse_pay_link(&text), Ok(expected), "{text}");
         }
         assert_eq!(parse_pay_link(&lnurl[..lnurl.len() - 1]), Err(PayLinkError::Damaged));
+        assert_eq!(
+            parse_pay_link(&format!("{}@node.example:9735", "02".repeat(33))),
+            Err(PayLinkError::Node)
+        );
         for text in [
             "@pay.example",
             "tips@",

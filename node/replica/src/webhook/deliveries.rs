@@ -258,6 +258,11 @@ impl<C: ScheduledChange> Schedule<C> {
         self.read = self.read.max(reached);
     }
 
+    /// Asks for a checkpoint, because events that the webhook has not selected would look undelivered without one.
+    pub(super) fn note_unselected(&mut self) {
+        self.is_worth_noting = true;
+    }
+
     /// Schedules all failed events for an immediate retry, and resets their backoff and retry period.
     pub(crate) fn hurry(&mut self, now: Duration) {
         for (due, sequence) in std::mem::take(&mut self.again) {

@@ -226,6 +226,9 @@ impl Dispatcher {
             route.deliveries.offer(notification.sequence, Some(notification));
         }
         route.deliveries.read_until(batch.reached);
+        if batch.is_filtered {
+            route.deliveries.note_unselected();
+        }
         batch.has_more
     }
 

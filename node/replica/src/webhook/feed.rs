@@ -82,6 +82,8 @@ pub(super) struct Batch {
     pub(super) has_more: bool,
     /// Set if events of the feed were pruned before this sequence number.
     pub(super) pruned_before: Option<u64>,
+    /// Whether a selection of types has applied to any event.
+    pub(super) is_filtered: bool,
 }
 
 /// Reads the events that are in the scope of a webhook's owner.
@@ -137,7 +139,7 @@ impl FeedReader<'_> {
             .iter()
             .filter(|event| Change::of(event, &BTreeMap::new()).is_some_and(is_selected))
             .collect();
-        let (known, Self { scope, consensus, blocking, .. }) = (self.addresses.current(), *self);
+        let (known, &Self { scope, consensus, blocking, .. }) = (self.addresses.current(), self);
         let addresses = known.of_events(events.iter().copied(), consensus, blocking).await?;
         let invoices =
             paid_offers::details(events.iter().copied(), scope, consensus, blocking, |one| Some(one.clone()))
@@ -170,6 +172,7 @@ impl FeedReader<'_> {
             reached: page.reached,
             has_more: page.is_full,
             pruned_before: page.follows_pruning.then_some(first),
+            is_filtered: types.is_some() && !page.events.is_empty(),
         })
     }
 
@@ -180,6 +183,7 @@ impl FeedReader<'_> {
         }
         let numbers = after.saturating_add(1)..=latest;
         let events = self.look_up(move |cell| cell.payment_events(numbers, false, limit)).await?;
+        let is_filtered = types.is_some() && !events.is_empty();
         let reached = events.last().map_or(latest, |(sequence, _)| *sequence);
         let calendar = self.consensus.state().read(|state| state.cluster.calendar().clone());
         let notifications = events.into_iter().map(|(sequence, payment)| Notification {
@@ -199,6 +203,7 @@ impl FeedReader<'_> {
             reached,
             has_more: reached < latest,
             pruned_before: None,
+            is_filtered,
         })
     }
 

@@ -3,7 +3,7 @@
 //! The sender resolves the host name, validates the address, and connects to exactly that address, which prevents DNS
 //! rebinding. It does not follow redirects, and ignores the response body.
 
-use super::allowed::AllowedNetworks;
+use super::allowed::{AllowedNetworks, is_refused_destination};
 use super::deliveries::Failure;
 use super::key::SigningKey;
 use super::message::Message;
@@ -262,7 +262,13 @@ impl Sender {
         let request = Request::get(target.url()).header(HOST, &target.authority).header(USER_AGENT, "muxd");
         let client = ConnectionPool::default().renew(self);
         let answer =
-            client.request(request.body(Full::default())?).await.map_err(|error| anyhow!(cause(&error)))?;
+            client.request(request.body(Full::default())?).await.map_err(|error| match cause(&error) {
+                // The remedy for a webhook would open the network to strangers.
+                why if is_refused_destination(&why) => {
+                    anyhow!("it is not a public address, or does not use https://")
+                }
+                why => anyhow!(why),
+            })?;
         let (head, body) = answer.into_parts();
         let body = Limited::new(body, bytes_max).collect().await;
         let body = body.map_err(|_| anyhow!("the response is incomplete, or exceeds {bytes_max} bytes"))?;

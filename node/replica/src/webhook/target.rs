@@ -81,7 +81,7 @@ impl Target {
         let scheme = if self.is_encrypted { "https" } else { "http" };
         let origin =
             if location.starts_with('/') { format!("{scheme}://{}", self.authority) } else { String::new() };
-        Self::parse(&(origin + location)).ok()
+        Self::parse(&Some(origin + location).filter(|url| url.contains("://"))?).ok()
     }
 
     /// Returns the normalized URL, as it is stored.
@@ -150,6 +150,15 @@ mod tests {
             let error = Target::parse(text).unwrap_err().to_string();
             assert!(error.contains(why) && !error.contains("secret"), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn a_redirect_is_followed_only_to_a_whole_url_or_an_absolute_path() {
+        let target = Target::parse("https://shop.example:8443/a/b").unwrap();
+        let follow = |location| target.follow(location).map(|next| next.url().to_owned());
+        assert_eq!(follow("/c?d").unwrap(), "https://shop.example:8443/c?d");
+        assert_eq!(follow("https://other.example/c").unwrap(), "https://other.example/c");
+        assert_eq!(follow("next/c"), None);
     }
 
     #[test]

@@ -142,9 +142,8 @@ impl JournalSources<'_> {
             ..Takeover::default()
         });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();
-        let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
-        let payments =
-            books.apply(state, archive, (now_ms, rng), options.void_open, &mut |one| list(one, &calendar))?;
+        let (calendar, now) = (books.calendar().clone(), (time.now_ms(state), rng));
+        let payments = books.apply(state, archive, now, options.void_open, &mut |one| list(one, &calendar))?;
         self.adopt_credential_key(state);
         Ok(Recovered {
             payments,

@@ -113,7 +113,7 @@ impl Report<'_> {
              cluster, repeat `muxcli macaroon revoke ID` for each of them. Root keys that stay revoked: {}.\n",
             if revoked.is_empty() { "none".to_owned() } else { revoked.join(", ") }
         );
-        if self.state.restore.may_lack_keys && self.state.sending.has_used_sending() {
+        if self.state.restore.may_lack_keys {
             text +=
                 "`Pay` refuses unknown idempotency keys until you run `muxcli restore accept --lost-keys`.\n";
         }
