@@ -41,6 +41,7 @@ pub const TAKE_OVER: MacaroonRole = MacaroonRole {
         "/lnrpc.Lightning/ListInvoices",
         "/lnrpc.Lightning/LookupInvoice",
         "/lnrpc.Lightning/ListPayments",
+        "/routerrpc.Router/TrackPaymentV2",
         "/invoicesrpc.Invoices/SettleInvoice",
         "/invoicesrpc.Invoices/CancelInvoice",
     ],

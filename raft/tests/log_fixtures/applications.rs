@@ -77,7 +77,14 @@ fn commands_of_takeover(state: &State) -> Vec<Command> {
     let node = state.cluster.front_nodes().next().unwrap().node;
     let settlement = Some(NodeSettlement { node_index: 8, invoice: vec![1, 2, 3] });
     let steps = [
-        TakeoverCommand::Begin(NodeScan { id: 5, node, add_index: 9, settle_index: 7, final_until: 2 }),
+        TakeoverCommand::Begin(NodeScan {
+            id: 5,
+            node,
+            add_index: 9,
+            settle_index: 7,
+            payment_index: 0,
+            final_until: 2,
+        }),
         TakeoverCommand::List { scan: 5, hashes: vec![hash(1), hash(2)], is_last: true },
         TakeoverCommand::Resolve { hash: hash(1), settlement },
     ];

@@ -46,7 +46,14 @@ fn command(kind: u8, application: u8, number: u64, flag: bool) -> ApplicationCom
         8 => put_offer(application, number),
         9 => set_disabled(number, flag),
         10 => {
-            let scan = NodeScan { id: number, node: node(1), add_index: 0, settle_index: 0, final_until: 0 };
+            let scan = NodeScan {
+                id: number,
+                node: node(1),
+                add_index: 0,
+                settle_index: 0,
+                payment_index: 0,
+                final_until: 0,
+            };
             ApplicationCommand::Takeover(id, TakeoverCommand::Begin(scan))
         }
         11 => {

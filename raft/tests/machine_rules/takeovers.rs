@@ -9,7 +9,8 @@ use mux_raft::machine::applications::takeovers::*;
 const LAST: u64 = 40;
 
 fn begin(owner: u8, id: u64) -> ApplicationCommand {
-    let scan = NodeScan { id, node: node(1), add_index: 70, settle_index: LAST, final_until: 0 };
+    let scan =
+        NodeScan { id, node: node(1), add_index: 70, settle_index: LAST, payment_index: 0, final_until: 0 };
     ApplicationCommand::Takeover(app(owner), TakeoverCommand::Begin(scan))
 }
 

@@ -27,8 +27,9 @@ async fn network(backend: Backend) -> Network {
 
 /// Gives the replicas a macaroon with the permissions of `muxd setup --take-over`.
 async fn permit_takeover(network: &mut Network) {
-    let more = ["/lnrpc.Lightning/ListInvoices", "/lnrpc.Lightning/ListPayments", LOOKUP, SETTLE, CANCEL];
-    network.bake(&network.fronts[0], &[PERMISSIONS, &more].concat()).await;
+    network
+        .bake(&network.fronts[0], &[PERMISSIONS, muxd_front_node::permissions::TAKE_OVER.methods].concat())
+        .await;
     for at in 0..network.cluster.replicas.len() {
         network.cluster.replicas[at].process.kill().await.unwrap();
         network.cluster.restart_replica(at).unwrap();
@@ -127,10 +128,15 @@ async fn a_moved_application_gets_each_settlement_of_its_old_invoices_once(backe
         })
         .await;
     }
+    let payout = add(&setup.network.payers[0].client).await;
+    let paid = payout.send(&alice).await.unwrap();
+    assert!(succeeded(&paid), "{paid:?}");
     for _ in 0..2 {
         let taken = setup.muxcli(false, &TAKE_OVER).await;
         assert!(taken.done(), "{taken:?}");
     }
+    assert_eq!(payout.track(&shops[2]).await.unwrap().payment_preimage, paid.payment_preimage);
+    assert_eq!(payout.send(&shops[2]).await.unwrap_err().code(), Code::AlreadyExists);
     let mut stream = subscribe(&shops[1], 0, 1);
     assert_eq!(expect(&mut stream, &[&first, &second]).await, 3);
     assert!(pay(&setup.network, &early).await);

@@ -53,6 +53,12 @@ impl LndClient {
     pub fn payments(&self, macaroon: Macaroon) -> PaymentClient {
         PaymentClient::new(self.channel.clone(), macaroon)
     }
+
+    /// Returns such a client with this one's macaroon, which cannot pay.
+    #[must_use]
+    pub fn payment_reader(&self) -> PaymentClient {
+        self.payments(self.macaroon.clone())
+    }
 }
 
 impl PaymentClient {

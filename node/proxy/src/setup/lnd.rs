@@ -155,11 +155,6 @@ impl Lnd {
                 // Offers are optional, so a file that cannot be replaced need not permit them.
                 Some(extra) if extra == OFFERS && (!is_own || path.is_symlink()) => true,
                 Some(extra) => self.suits(&old, extra).await.map_err(explain)?,
-                // Check only the first call, because an LND without the build tag invoicesrpc lacks the last ones.
-                None if role == LINK => {
-                    let first = MacaroonRole { methods: &TAKE_OVER.methods[..1], ..TAKE_OVER };
-                    !self.suits(&old, first).await.map_err(explain)?
-                }
                 None => true,
             };
             if is_current {

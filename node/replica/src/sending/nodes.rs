@@ -95,7 +95,7 @@ impl PayingNodes {
     }
 
     /// Returns the nodes that may pay and were not removed from the cluster.
-    pub fn members(&self, state: &State) -> Vec<NodePubkey> {
+    pub(super) fn members(&self, state: &State) -> Vec<NodePubkey> {
         let effective = self.definition.at(state);
         effective.sending_nodes().filter(|node| state.cluster.front_node(node).is_some()).collect()
     }

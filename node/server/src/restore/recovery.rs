@@ -117,8 +117,7 @@ impl JournalSources<'_> {
         let (is_definition_confirmed, newest_key) = (replay.is_definition_confirmed(), replay.newest_key());
         let branches = Box::pin(self.find_branches(state)).await?;
         let time = RestoreClock::read(self, state, clock).await;
-        let payers = replay.payers().clone();
-        let mut books = RecoveredBooks::after(replay, state);
+        let (payers, mut books) = (replay.payers().clone(), RecoveredBooks::after(replay, state));
         books.branches = branches;
         let unread = self.read(state, archive, &mut books, &fences.fenced, time.now_ms(state)).await?;
         let has_fork = books.branches.has_fork;
@@ -143,7 +142,8 @@ impl JournalSources<'_> {
         });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();
         let (calendar, now) = (books.calendar().clone(), (time.now_ms(state), rng));
-        let payments = books.apply(state, archive, now, options.void_open, &mut |one| list(one, &calendar))?;
+        let payments =
+            books.apply(state, archive, now, options.void_open, &mut |one| list(one, &calendar))?;
         self.adopt_credential_key(state);
         Ok(Recovered {
             payments,

@@ -82,13 +82,15 @@ async fn a_node_is_set_up_before_its_restart_and_the_proxy_takes_the_slot_afterw
 }
 
 #[tokio::test]
-async fn the_link_macaroon_permits_a_take_over_only_after_a_run_with_the_flag() {
+async fn the_link_macaroon_permits_a_take_over_from_the_first_run_with_the_flag_on() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let (proxy, _) = start_proxy(&node, &run_setup(&node, &[]).await).await;
     wait_for_readiness_page(&proxy, "HTTP/1.1 200").await;
     let mut admin = LightningClient::new(connect(&node).await);
     let cluster_port = channel_to(proxy.addresses()[0], &node.tls_cert_pem()).await;
-    for (has_flag, is_new) in [(false, false), (true, true), (true, false), (false, true)] {
+    let mut had_flag = false;
+    for (has_flag, is_new) in [(false, false), (true, true), (true, false), (false, false)] {
+        had_flag |= has_flag;
         let outcome = run_setup(&node, has_flag.then_some("--take-over").as_slice()).await;
         assert_eq!(outcome.written.contains(&outcome.join_file), is_new, "{outcome:?}");
         let macaroon = JoinFile::read(&outcome.join_file).unwrap().macaroon;
@@ -99,11 +101,11 @@ async fn the_link_macaroon_permits_a_take_over_only_after_a_run_with_the_flag() 
                 ..CheckMacPermRequest::default()
             };
             let is_permitted = admin.check_macaroon_permissions(request).await.is_ok();
-            assert_eq!(is_permitted, has_flag || LINK.methods.contains(method), "{method}");
+            assert_eq!(is_permitted, had_flag || LINK.methods.contains(method), "{method}");
         }
         let link = InterceptedService::new(cluster_port.clone(), WithMacaroon(Some(hex::encode(&macaroon))));
         let listed = LightningClient::new(link).list_payments(ListPaymentsRequest::default()).await;
-        assert_eq!(listed.is_ok(), has_flag, "{listed:?}");
+        assert_eq!(listed.is_ok(), had_flag, "{listed:?}");
     }
     proxy.stop().await;
 }

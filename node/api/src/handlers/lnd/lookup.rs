@@ -49,7 +49,13 @@ pub(super) async fn lookup_invoice_v2(
             let secret = PaymentSecret(address.as_ref().try_into().map_err(|_| LndError::NotFound)?);
             let hash = match context.keys.secrets().own_hash(&secret) {
                 Some(hash) => hash,
-                None => search(context, secret, deadline).await?,
+                None => match search(context, secret, deadline).await {
+                    Err(LndError::NotFound) if taken_over::relayed(context).is_some() => {
+                        let why = "an invoice that was taken over from a front node can be looked up only by its hash";
+                        return Err(ApiError::Precondition(why.into()).into());
+                    }
+                    found => found?,
+                },
             };
             let invoice = find(context, hash, deadline).await?;
             // Reject a payment address that the cluster did not issue.

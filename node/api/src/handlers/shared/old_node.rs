@@ -2,14 +2,16 @@
 
 use super::context::Context;
 use super::error::ApiError;
-use super::relay::front_nodes;
-use mux_proto::lnrpc::{Invoice, ListInvoiceRequest, ListInvoiceResponse};
+use super::relay::{CALL_TIMEOUT, front_nodes};
+use mux_proto::lnrpc::{Invoice, ListInvoiceRequest, ListInvoiceResponse, Payment};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_common::server_paths::log_and_hide_paths;
 use muxd_front_node::{LndClient, LndError, Refusal};
 use muxd_replica::takeover::{LIST_INVOICES, LOOKUP_INVOICE, PAGE_SIZE, describe_failure, lookup_request};
 use prost::Message;
 use std::ops::ControlFlow;
+use tokio::time::timeout;
+use tonic::Streaming;
 
 /// This replica's connection to an application's former node.
 pub(crate) struct OldNode<'a> {
@@ -47,12 +49,35 @@ impl<'a> OldNode<'a> {
     {
         let client = self.client.clone();
         let call = Box::pin(async move { client.relay::<In, Out>(path, request).await });
-        match self.context.relay.run(self.node, self.context.scope(), call).await {
+        let answer =
+            timeout(CALL_TIMEOUT, self.context.relay.run(self.node, self.context.scope(), call)).await;
+        match answer.map_err(|_| self.silence())? {
             Some(Ok(response)) => Ok(Some(response)),
             Some(Err(error)) if error.is_not_found() => Ok(None),
             Some(Err(error)) => Err(self.failure(&error)),
             None => Err(ApiError::Unavailable("this replica is shutting down".into())),
         }
+    }
+
+    fn silence(&self) -> ApiError {
+        ApiError::Unavailable(format!("front node {} did not answer in time", self.alias))
+    }
+
+    /// Returns the node's record of an outgoing payment, and its later updates.
+    pub(crate) async fn track(
+        &self,
+        hash: PaymentHash,
+    ) -> Result<Option<(Payment, Streaming<Payment>)>, ApiError> {
+        let found = timeout(CALL_TIMEOUT, self.client.payment_reader().track(&hash))
+            .await
+            .map_err(|_| self.silence())?;
+        found.map_err(|status| {
+            ApiError::Unavailable(format!(
+                "cannot tell whether {} has paid this hash: {}",
+                self.alias,
+                status.code()
+            ))
+        })
     }
 
     /// Reads a page of a list.

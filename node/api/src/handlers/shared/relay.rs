@@ -34,7 +34,7 @@ const CALLS_PER_APPLICATION_MAX: usize = CALLS_PER_NODE_MAX - 1;
 const CLN_CALLS: [&str; 2] = ["/lnrpc.Lightning/ListChannels", "/lnrpc.Lightning/GetChanInfo"];
 
 /// The time for a front node to respond, including the wait for earlier calls. It is below LNbits' timeout of 5 s.
-const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The state that all relayed calls share.
 #[derive(Default)]

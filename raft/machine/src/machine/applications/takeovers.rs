@@ -57,6 +57,8 @@ pub struct NodeScan {
     pub add_index: u64,
     /// The node's last `settle_index`. Later settlements get an index of the cluster.
     pub settle_index: u64,
+    /// The node's last `payment_index`. The application may track the payments up to it.
+    pub payment_index: u64,
     /// An `add_index` up to which all invoices are final.
     pub final_until: u64,
 }

@@ -2,6 +2,7 @@
 
 use super::{Call, Updates};
 use crate::handlers::lnd::error::bytes_32;
+use crate::handlers::lnd::taken_over;
 use crate::handlers::lnd::view::seconds;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
@@ -22,7 +23,7 @@ use muxd_replica::sending::{
 };
 use std::sync::Arc;
 use tokio::time::sleep_until;
-use tonic::Status;
+use tonic::{Status, Streaming};
 
 pub(super) fn permission_denied() -> Status {
     Status::unknown("permission denied")
@@ -99,6 +100,9 @@ async fn confirm_unpaid(
     only_final: bool,
 ) -> Result<Option<Updates<Payment>>, Status> {
     let context = &call.context;
+    if let Some(earlier) = taken_over::payout(context, hash).await? {
+        return Ok(Some(node_updates(context, earlier, true, only_final)));
+    }
     if !context.sender.is_in_use() {
         return Ok(None);
     }
@@ -145,20 +149,29 @@ fn at_front_nodes(
     let Some((node, record)) = records.into_iter().max_by_key(|(_, record)| weight(record)) else {
         return Ok(None);
     };
-    let Some((first, later)) = record.map_err(|why| unknown_at(context, &node, &why))? else {
-        return Ok(None);
-    };
+    let record = record.map_err(|why| unknown_at(context, &node, &why))?;
+    Ok(record.map(|record| node_updates(context, record, context.scope() == Scope::Cluster, only_final)))
+}
+
+/// Passes a node's updates on. Of a payment that is not the caller's, it shows only the state.
+fn node_updates(
+    context: &Context,
+    record: (Payment, Streaming<Payment>),
+    is_own: bool,
+    only_final: bool,
+) -> Updates<Payment> {
+    let (first, later) = record;
     let later = later
         .map_err(|status| Status::unavailable(status.message()))
         .take_until(context.stop().cancelled_owned());
-    let (sender, scope) = (Arc::clone(&context.sender), context.scope());
+    let sender = Arc::clone(&context.sender);
     let all = stream::iter([Ok(first)]).chain(later).map_ok(move |payment| {
-        let may_be_own = scope == Scope::Cluster || sender.own_tag(&payment).is_some();
+        let may_be_own = is_own || sender.own_tag(&payment).is_some();
         if may_be_own { Payment { payment_index: 0, ..payment } } else { record_state(payment) }
     });
     let is_final =
         |payment: &Payment| matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed);
-    Ok(Some(Updates::new(all.try_filter(move |payment| future::ready(!only_final || is_final(payment))))))
+    Updates::new(all.try_filter(move |payment| future::ready(!only_final || is_final(payment))))
 }
 
 /// Returns the stream of a payment's states, which ends with its final state or with the error of `check`.
