@@ -54,10 +54,11 @@ impl LndClient {
         PaymentClient::new(self.channel.clone(), macaroon)
     }
 
-    /// Returns such a client with this one's macaroon, which cannot pay.
+    /// Returns such a client with this one's macaroon, which cannot pay, or `None` if that is malformed.
     #[must_use]
-    pub fn payment_reader(&self) -> PaymentClient {
-        self.payments(self.macaroon.clone())
+    pub fn payment_reader(&self) -> Option<PaymentClient> {
+        let bytes = hex::decode(self.macaroon.0.read().as_bytes()).ok()?;
+        Some(self.payments(Macaroon::parse(&bytes).ok()?))
     }
 }
 

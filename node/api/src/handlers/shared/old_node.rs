@@ -68,16 +68,12 @@ impl<'a> OldNode<'a> {
         &self,
         hash: PaymentHash,
     ) -> Result<Option<(Payment, Streaming<Payment>)>, ApiError> {
-        let found = timeout(CALL_TIMEOUT, self.client.payment_reader().track(&hash))
-            .await
-            .map_err(|_| self.silence())?;
-        found.map_err(|status| {
-            ApiError::Unavailable(format!(
-                "cannot tell whether {} has paid this hash: {}",
-                self.alias,
-                status.code()
-            ))
-        })
+        let unknown = |why: &str| {
+            ApiError::Unavailable(format!("cannot tell whether {} has paid this hash: {why}", self.alias))
+        };
+        let reader = self.client.payment_reader().ok_or_else(|| unknown("its macaroon is malformed"))?;
+        let found = timeout(CALL_TIMEOUT, reader.track(&hash)).await.map_err(|_| self.silence())?;
+        found.map_err(|status| unknown(status.code().description()))
     }
 
     /// Reads a page of a list.
