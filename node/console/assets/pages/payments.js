@@ -180,9 +180,5 @@ function budgets(all) {
 /** @param {Message<"Budget">} one */
 function budget(one) {
   const hasRootKey = BigInt(one.root_key_id) >> 32n !== APPLICATION_BUDGET_PREFIX;
-  return h(
-    "li",
-    { key: one.root_key_id },
-    budgetUse(one, one.name, hasRootKey && ` Root key ${one.root_key_id}.`),
-  );
+  return h("li", { key: one.root_key_id }, budgetUse(one, one.name, hasRootKey && ` Root key ${one.root_key_id}.`));
 }
