@@ -105,6 +105,7 @@ invoice = call("invoices", {"amount_msat": str(PRICE_MSAT), "description": "Tea"
 show_to_customer(invoice["payment_request"])
 while order not in paid_msat:
     server.handle_request()
+call("webhook/remove", {"id": webhook["webhook"]["id"]})
 server.server_close()
 print(f"Received {paid_msat[order]} msat for {order}")
 

@@ -9,6 +9,7 @@ use mux_proto::invoicesrpc::{
 };
 use mux_proto::lnrpc::invoice::InvoiceState;
 use mux_proto::lnrpc::{self, AddInvoiceResponse, Invoice, InvoiceSubscription};
+use mux_proto::mux::v1::{OutgoingPayment, PayRequest};
 use mux_raft::types::Preimage;
 use serde_json::json;
 use std::path::Path;
@@ -137,6 +138,9 @@ async fn a_moved_application_gets_each_settlement_of_its_old_invoices_once(backe
     }
     assert_eq!(payout.track(&shops[2]).await.unwrap().payment_preimage, paid.payment_preimage);
     assert_eq!(payout.send(&shops[2]).await.unwrap_err().code(), Code::AlreadyExists);
+    let again = PayRequest { destination: payout.request.payment_request.clone(), ..Default::default() };
+    let again: Result<OutgoingPayment, Status> = shops[2].call("/mux.v1.SendingService/Pay", again).await;
+    assert_eq!(again.unwrap_err().code(), Code::AlreadyExists);
     let mut stream = subscribe(&shops[1], 0, 1);
     assert_eq!(expect(&mut stream, &[&first, &second]).await, 3);
     assert!(pay(&setup.network, &early).await);
@@ -166,9 +170,11 @@ async fn a_moved_application_gets_each_settlement_of_its_old_invoices_once(backe
     let last = expect(&mut subscribe(&shops[0], 0, cursor), &[&late]).await;
     assert_eq!(look_up(&shops[2], &late).await.unwrap().settle_index, last);
     assert_eq!(look_up(&shops[2], &first).await.unwrap().settle_index, 2);
-    for (add_index, settle_index) in [(0, 1), (1, 0)] {
-        let all = [&first, &second, &early, &new, &settled, &late];
-        assert_eq!(expect(&mut subscribe(&shops[2], add_index, settle_index), &all).await, last);
+    let all = [&seen, &first, &second, &early, &new, &settled, &late];
+    assert_eq!(expect(&mut subscribe(&shops[2], 0, 1), &all[1..]).await, last);
+    // A lone add index also gets the later settlements of older invoices. The last invoice was added before any was paid.
+    for add_index in [1, 7] {
+        assert_eq!(expect(&mut subscribe(&shops[2], add_index, 0), &all).await, last);
     }
     setup.network.cluster.restart_replica(1).unwrap();
     setup.network.end().await;

@@ -41,7 +41,7 @@ use std::path::PathBuf;
 ///   0  success
 ///   1  the request was rejected, or a local error occurred
 ///   2  invalid command line
-///   3  outcome unknown: the request may have taken effect; repeat the command to find out (but never `pay` with an offer)
+///   3  outcome unknown: the request may have taken effect; repeat the command to find out (`pay` only with the `--key` that it printed)
 ///   4  unavailable: the request had no effect; try again
 #[derive(Debug, Parser)]
 #[command(name = "muxcli", version, verbatim_doc_comment, next_help_heading = GLOBAL_OPTIONS)]
@@ -123,13 +123,12 @@ pub enum Command {
     /// Create, list or disable BOLT 12 offers, or fetch a payment request for one.
     #[command(subcommand)]
     Offer(OfferCommand),
-    /// Pay an invoice or an offer from a budget. Needs a macaroon from `muxcli app add` or `muxcli budget add`.
+    /// Pay an invoice, an offer, an address or an LNURL from a budget. Needs a macaroon from `muxcli app add` or `muxcli budget add`.
     ///
     /// The cluster tries routes until --timeout expires, and the command waits 15 seconds longer. If the connection
-    /// breaks, it tracks the payment at another replica and never sends it again. After exit code 3, the payment may
-    /// still succeed: check it with `muxcli payment show`.
+    /// breaks, it continues at another replica and never pays twice. After exit code 3, the payment may still succeed.
     ///
-    /// Each run with an offer is a new payment. To continue one, use the command that is printed before it starts.
+    /// Without --key, each run is a new payment, except for an invoice. To continue one, pass the key that it printed.
     Pay(PayArgs),
     /// Show, list, watch, resolve or reconcile outgoing payments.
     #[command(subcommand)]

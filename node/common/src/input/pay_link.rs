@@ -52,6 +52,10 @@ impl Checksum for LongBech32 {
 pub fn parse_pay_link(text: &str) -> Result<Option<PayLink>, PayLinkError> {
     let text = bare(text);
     let lower = text.to_ascii_lowercase();
+    // LUD-01's fallback: a web page's URL with the parameter `lightning`.
+    let in_url =
+        lower.split(['?', '&', '#']).skip(1).find_map(|parameter| parameter.strip_prefix("lightning="));
+    let lower = in_url.filter(|_| lower.starts_with("http")).unwrap_or(&lower);
     if lower.starts_with("lnurlp://") {
         return Ok(text.split_once("://").map(|(_, rest)| PayLink::Url(format!("https://{rest}"))));
     }
@@ -77,7 +81,7 @@ pub fn parse_pay_link(text: &str) -> Result<Option<PayLink>, PayLinkError> {
     if !lower.starts_with("lnurl1") {
         return Ok(None);
     }
-    let checked = UncheckedHrpstring::new(&lower)
+    let checked = UncheckedHrpstring::new(lower)
         .ok()
         .and_then(|one| one.validate_and_remove_checksum::<LongBech32>().ok());
     let url = checked.and_then(|one| String::from_utf8(one.byte_iter().collect()).ok());
@@ -106,6 +110,7 @@ mod tests {
             ("₿tips@pay.example".into(), address("tips", true)),
             (format!("LIGHTNING:{lnurl}"), url.clone()),
             (format!("bitcoin:bc1qxyz?amount=1&lightning={lnurl}"), url.clone()),
+            (format!("https://pay.example/tip?table=5&lightning={lnurl}"), url.clone()),
             ("lnurlp://pay.example/p?Id=7".into(), url),
             ("lnbc1xyz".into(), None),
             ("bitcoin:bc1qxyz?label=a@b.example&lightning=lnbc1xyz".into(), None),

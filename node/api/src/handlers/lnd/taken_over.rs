@@ -8,17 +8,14 @@ use crate::handlers::shared::error::ApiError;
 use crate::handlers::shared::lnd_state::IndexedInvoice;
 use crate::handlers::shared::old_node::OldNode;
 use mux_proto::invoicesrpc::{CancelInvoiceMsg, SettleInvoiceMsg};
+use mux_proto::lnrpc::Invoice;
 use mux_proto::lnrpc::invoice::InvoiceState;
-use mux_proto::lnrpc::payment::PaymentStatus;
-use mux_proto::lnrpc::{Invoice, Payment};
 use mux_raft::machine::applications::takeovers::{KeptSettlement, NodeScan, Takeover};
 use mux_raft::types::PaymentHash;
 use muxd_front_node::stores_preimage;
-use muxd_replica::sending::records::tag_of;
 use muxd_replica::takeover::{CANCEL_INVOICE, SETTLE_INVOICE, resolve};
 use prost::Message;
 use std::sync::Arc;
-use tonic::Streaming;
 
 /// The number of invoices in a page that has kept settlements.
 const PAGE: usize = 64;
@@ -99,26 +96,6 @@ async fn change(
         Some(text) => LndError::Refused(text.to_owned()),
         None => old.failure(&error).into(),
     })
-}
-
-/// Returns a payment that the node had begun before the takeover, with its later updates, unless it has failed. The
-/// application would otherwise refund it.
-pub(super) async fn payout(
-    context: &Context,
-    hash: PaymentHash,
-) -> Result<Option<(Payment, Streaming<Payment>)>, ApiError> {
-    let is_member =
-        |scan: &NodeScan| context.read_cluster(|state| state.cluster.front_node(&scan.node).is_some());
-    let Some(scan) = scan(context).filter(|scan| scan.payment_index > 0 && is_member(scan)) else {
-        return Ok(None);
-    };
-    let found = Box::pin(OldNode::reach(context, scan.node)?.track(hash)).await?;
-    // A tag marks the cluster's payments, which may be another application's.
-    Ok(found.filter(|(payment, _)| {
-        payment.payment_index <= scan.payment_index
-            && payment.status() != PaymentStatus::Failed
-            && tag_of(payment).is_none()
-    }))
 }
 
 /// Returns whether the caller has a kept settlement from this `settle_index` on.

@@ -42,7 +42,7 @@ pub(super) async fn follow(
     }
 }
 
-/// Sends what the node had after the subscriber's `requested` indexes at the time of the takeover, with the node's indexes.
+/// Sends the node's settlements between the subscriber's `requested` indexes and the takeover, with the node's indexes.
 pub(super) async fn replay(
     context: &Context,
     requested: InvoiceIndexes,
@@ -50,7 +50,7 @@ pub(super) async fn replay(
     subscriber: &InvoiceSender,
 ) -> Result<(), StreamEnd> {
     let is_behind = |scan: &NodeScan| match requested.settled {
-        0 => (1..scan.add_index).contains(&requested.added),
+        0 => (1..=scan.add_index).contains(&requested.added),
         settled => settled < scan.settle_index,
     };
     let Some(scan) = taken_over::scan(context).filter(is_behind) else { return Ok(()) };
@@ -63,9 +63,8 @@ pub(super) async fn replay(
         return Ok(());
     }
     let old = OldNode::reach(context, scan.node)?;
-    for (hash, state) in subscriber.wait(Box::pin(missed(&old, scan, requested))).await?? {
-        // An invoice that was settled after the takeover follows with the cluster's index.
-        if let Some(invoice) = old.invoice(hash).await?.filter(|invoice| invoice.state() == state) {
+    for hash in subscriber.wait(Box::pin(missed(&old, scan, requested))).await?? {
+        if let Some(invoice) = old.invoice(hash).await? {
             let settle_index = invoice.settle_index;
             subscriber.send(Arc::new(invoice)).await?;
             at.settled = at.settled.max(settle_index);
@@ -74,34 +73,36 @@ pub(super) async fn replay(
     Ok(())
 }
 
-/// Returns the missed settlements, and after a lone `add_index` also the open invoices, in the order of the subscriber's index.
+/// Returns the missed settlements in their order. After a lone `add_index`, they are those since that invoice was added.
 ///
 /// This lists the invoices, because LND's own subscription marks no end of its backlog, and on SQL orders it by `add_index`.
 async fn missed(
     old: &OldNode<'_>,
     scan: NodeScan,
     after: InvoiceIndexes,
-) -> Result<Vec<(PaymentHash, InvoiceState)>, ApiError> {
-    let mut found = BTreeMap::new();
-    let mut unseen = scan.settle_index.saturating_sub(after.settled);
+) -> Result<Vec<PaymentHash>, ApiError> {
+    // The subscriber has seen the settlements up to `seen`, and `found` has later ones.
+    let (mut seen, mut found, mut added_at_s) = (after.settled, BTreeMap::new(), None);
     old.scan(scan.add_index.saturating_add(1), |hash, invoice| {
         if after.settled == 0 && invoice.add_index <= after.added {
-            return ControlFlow::Break(());
+            added_at_s.get_or_insert(invoice.creation_date);
         }
-        let is_own = is_taken(&scan, invoice);
-        if invoice.state() == InvoiceState::Settled {
-            if invoice.settle_index > after.settled && invoice.settle_index <= scan.settle_index {
-                unseen = unseen.saturating_sub(1);
-                if is_own {
-                    let index = if after.settled == 0 { invoice.add_index } else { invoice.settle_index };
-                    found.insert(index, (hash, InvoiceState::Settled));
-                }
+        if invoice.state() == InvoiceState::Settled
+            && (seen + 1..=scan.settle_index).contains(&invoice.settle_index)
+        {
+            if added_at_s.is_some_and(|added_at_s| invoice.settle_date < added_at_s) {
+                seen = invoice.settle_index;
+                found = found.split_off(&seen);
+            } else {
+                found.insert(invoice.settle_index, is_taken(&scan, invoice).then_some(hash));
             }
-        } else if is_own && after.settled == 0 && invoice.state() == InvoiceState::Open {
-            found.insert(invoice.add_index, (hash, InvoiceState::Open));
         }
-        if after.settled != 0 && unseen == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if seen + found.len() as u64 >= scan.settle_index {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     })
     .await?;
-    Ok(found.into_values().collect())
+    Ok(found.into_values().flatten().collect())
 }

@@ -3,21 +3,19 @@
 use super::track::{self, failed_payment};
 use super::{Call, Updates};
 use crate::handlers::lnd::decode::decode;
-use crate::handlers::lnd::taken_over;
-use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
+use crate::handlers::shared::payments::earlier;
 use crate::handlers::shared::payments::order::{hash_of, order};
 use crate::handlers::shared::payments::outcome::{already_sent, audit, require_own};
 use crate::handlers::shared::payments::unpayable::is_for_invoice;
 use futures::{TryStreamExt as _, stream};
 use mux_proto::lnrpc::Payment;
-use mux_proto::lnrpc::payment::PaymentStatus;
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{Failure, FailureReason, OutgoingPayment};
 use mux_raft::types::PaymentHash;
 use muxd_replica::sending::records::{failure, lnd_reason};
 use muxd_replica::sending::{OpenCall, START_WITHIN, Started};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::sleep_until;
 use tonic::Status;
 
 const NO_BUDGET: &str = "this macaroon has no budget for outgoing payments: see `muxcli budget add`";
@@ -48,7 +46,7 @@ pub(in crate::handlers::lnd) async fn send_payment(
 }
 
 pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sent, Status> {
-    Box::pin(refuse_earlier_payout(&call.context, &request)).await?;
+    Box::pin(earlier::require_unsent(&call.context, &request.payment_request)).await?;
     let Some(root_key) = call.caller.spending_key.filter(|_| is_for_invoice(&request)) else {
         let why = match (call.caller.spending_key, call.context.scope().application()) {
             (Some(_), _) => NO_INVOICE,
@@ -68,21 +66,6 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
         }
         Started::Declined(why) => decline(call, Some(hash), why).await,
         blocked @ (Started::InFlight | Started::Paid) => Err(already_sent(&blocked)),
-    }
-}
-
-/// Refuses a hash that the application has sent through the node that it has taken over. As with a paying node, a
-/// slow answer does not delay the payment.
-async fn refuse_earlier_payout(context: &Context, request: &SendPaymentRequest) -> Result<(), Status> {
-    let hash = taken_over::scan(context)
-        .and_then(|_| hash_of(context, &request.payment_request, &request.payment_hash));
-    let Some(hash) = hash else { return Ok(()) };
-    match timeout(START_WITHIN / 6, taken_over::payout(context, hash)).await {
-        Ok(Ok(Some((earlier, _)))) if earlier.status() == PaymentStatus::Succeeded => {
-            Err(already_sent(&Started::Paid))
-        }
-        Ok(Ok(Some(_))) => Err(already_sent(&Started::InFlight)),
-        _ => Ok(()),
     }
 }
 

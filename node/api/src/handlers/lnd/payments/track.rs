@@ -2,11 +2,11 @@
 
 use super::{Call, Updates};
 use crate::handlers::lnd::error::bytes_32;
-use crate::handlers::lnd::taken_over;
 use crate::handlers::lnd::view::seconds;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
 use crate::handlers::shared::payment_events::events;
+use crate::handlers::shared::payments::earlier;
 use crate::handlers::shared::payments::outcome::final_state;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use mux_proto::lnrpc::payment::PaymentStatus;
@@ -100,8 +100,8 @@ async fn confirm_unpaid(
     only_final: bool,
 ) -> Result<Option<Updates<Payment>>, Status> {
     let context = &call.context;
-    if let Some(earlier) = taken_over::payout(context, hash).await? {
-        return Ok(Some(node_updates(context, earlier, true, only_final)));
+    if let Some(found) = earlier::payout(context, hash).await? {
+        return Ok(Some(node_updates(context, found, true, only_final)));
     }
     if !context.sender.is_in_use() {
         return Ok(None);

@@ -4,7 +4,8 @@ use crate::handlers::shared::error::ApiError;
 use mux_raft::machine::cluster::clock::Calendar;
 use mux_raft::machine::model::{Annotation, Invoice};
 use mux_raft::machine::sending::OutgoingPayment;
-use mux_raft::types::{LogTimeMs, Msat};
+use mux_raft::types::{LogTimeMs, Msat, PaymentHash};
+use muxd_common::input::identifier::parse_identifier;
 use muxd_common::input::payment_request::without_prefix;
 use muxd_replica::payout_causes::description;
 use std::ops::Range;
@@ -113,6 +114,10 @@ impl SearchText {
             )));
         }
         let text = text.trim();
+        // REST returns hashes in Base64.
+        if let (true, Ok(hash)) = (text.ends_with('='), parse_identifier::<PaymentHash>(text)) {
+            return Ok(Some(Self(hash.to_string())));
+        }
         // A shortened hash is displayed with an ellipsis.
         let start = text.strip_suffix('…').or_else(|| text.strip_suffix("..."));
         let text = start.filter(|start| !start.is_empty()).unwrap_or(text);
@@ -144,7 +149,14 @@ mod tests {
     #[test]
     fn a_search_matches_part_of_a_description_or_a_hash_prefix() {
         let matches = |text| SearchText::parse(text).unwrap().unwrap().matches(&[0xab; 32], "Café order 7");
-        for text in [" CAFÉ ", "order 7", "ababababab…", "ABABABA...", "ababab"] {
+        for text in [
+            " CAFÉ ",
+            "order 7",
+            "ababababab…",
+            "ABABABA...",
+            "ababab",
+            "q6urq6urq6urq6urq6urq6urq6urq6urq6urq6urq6s=",
+        ] {
             assert!(matches(text), "{text}");
         }
         for text in ["abab", "bababa", "order 8", "…"] {

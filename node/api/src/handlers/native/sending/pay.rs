@@ -8,6 +8,7 @@ use super::view;
 use crate::handlers::shared::context::{Context, deadline, record_payment_hash};
 use crate::handlers::shared::error::ApiError;
 use crate::handlers::shared::identifiers::idempotency_key;
+use crate::handlers::shared::payments::earlier;
 use crate::handlers::shared::payments::order::order;
 use crate::handlers::shared::payments::outcome::{already_sent, audit, final_state, require_own};
 use mux_proto::mux::v1::{self, PayRequest};
@@ -138,6 +139,7 @@ impl Call<'_> {
     async fn start(&self, destination: Destination, amount: Msat) -> Result<OutgoingPayment, Status> {
         let context = self.context;
         let (invoice, recipient) = destination.invoice(context, self.root_key, amount, self.deadline).await?;
+        Box::pin(earlier::require_unsent(context, invoice.text())).await?;
         let signed = |msat: u64| i64::try_from(msat).unwrap_or(i64::MAX);
         let request = SendPaymentRequest {
             payment_request: invoice.text().to_owned(),

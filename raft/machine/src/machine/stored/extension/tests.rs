@@ -83,9 +83,9 @@ fn a_snapshot_with_an_unknown_even_tag_is_refused() {
     let (body, _checksum) = snapshot.split_last_chunk::<4>().unwrap();
     let frozen = body.strip_suffix(&[1_u8, 8, 4, 0, 0, 5, 0]).unwrap();
     let mut newer = frozen.to_vec();
-    newer.extend([1_u8, 100, 0]);
+    newer.extend([1_u8, 126, 0]);
     newer.extend(crc32c::crc32c(&newer).to_le_bytes());
-    let expected = SnapshotError::Malformed(DecodeError::UnknownTag(100).to_string());
+    let expected = SnapshotError::Malformed(DecodeError::UnknownTag(126).to_string());
     assert_eq!(State::decode_snapshot(&newer).unwrap_err(), expected);
 }
 
