@@ -21,8 +21,8 @@ use mux_raft::network::PeerChannel;
 use mux_raft::types::PaymentHash;
 use muxd_replica::macaroon::Bakery;
 use parking_lot::Mutex;
-use rand::RngExt as _;
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use std::fmt::Arguments;
 use std::net::SocketAddr;
@@ -188,6 +188,8 @@ impl KeyedPayouts {
         if self.change(key, |history| history.is_refused) {
             sleep(DRAIN).await;
             self.log(format_args!("the operator accepts the loss of idempotency keys"));
+            // The restored state may also be older than the budgets.
+            self.sending.grant_budgets(&self.replicas, &mut self.draw(StdRng::from_rng)).await;
             let request = AcceptRestorationRequest { gaps: false, lost_keys: true };
             while ClusterServiceClient::new(self.channel()).accept_restoration(request).await.is_err() {
                 sleep(RETRY_DELAY).await;
@@ -228,7 +230,7 @@ impl KeyedPayouts {
     fn note_answer(&self, key: usize, payment: &OutgoingPayment) -> bool {
         let hash = PaymentHash::try_from(&*payment.hash).expect("a hash should have 32 bytes");
         let (state, restores) = (payment.state(), self.state.lock().restores);
-        self.log(format_args!("key {key}: {hash} is {state:?}"));
+        self.log(format_args!("key {key}: {hash} is {state:?} {}", payment.failure));
         self.change(key, |history| history.answers.push(KeyAnswer { hash, state, restores }));
         state != OutgoingPaymentState::InFlight
     }

@@ -89,8 +89,8 @@ impl SendingWorkload {
     /// Grants the budgets at any replica, retrying until the cluster has a leader and the feature level for it.
     pub(super) async fn grant_budgets(&self, replicas: &[PeerChannel], rng: &mut StdRng) {
         let admin = Bakery::new(&self.keys).bake_budget_admin(BUDGET_ADMIN_KEY, &rng.random());
+        self.state.lock().history.budgets = BUDGETS.into();
         for (limits, root_key_id) in BUDGETS.into_iter().zip(FIRST_BUDGET_KEY..) {
-            self.state.lock().history.budgets.push(limits);
             let request =
                 SetBudgetRequest { root_key_id, name: root_key_id.to_string(), limits: Some(limits) };
             for replica in replicas.iter().cycle() {

@@ -129,7 +129,8 @@ async fn an_application_does_not_see_the_htlcs_of_a_client_that_pays_while_it_wa
 #[ignore = "waits for the payment's timeout; the stage `long-tests` runs it"]
 async fn slow_node_that_another_client_paid_through_keeps_an_abandoned_payment_from_failing() {
     let mut world = with_disabled_node(3).await;
-    let invoice = begin_waiting(&world, 0, 20).await;
+    // Longer than the 10 s after which the others fail an abandoned payment, and shorter than `wait_final` waits.
+    let invoice = begin_waiting(&world, 0, 16).await;
     world.world.cluster.replicas[0].process.kill().await.unwrap();
     slow_nodes::pay_as_another_client(&world.cluster.lnds[ALICE], &invoice).await;
     let enable = || async { world.try_cli(1, &["front-node", "enable", "alice"]).await.done().then_some(()) };
