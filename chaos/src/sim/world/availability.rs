@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The time limit for the cluster to acquire an available node's stream, with the default timers. It allows for an
 /// election, and for the leader to first assign the link to replicas that cannot take it (at most one per second).
-/// `takeovers` checks the stricter limit for a healthy cluster.
+/// A network that stalls gets its slowest round trip in addition. `takeovers` checks the stricter limit for a healthy cluster.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// The availability history of the front nodes.
@@ -62,6 +62,10 @@ impl AvailabilityTracker {
     /// Checks all payments after they have resolved. Each unexcused failure is a violation.
     pub(super) fn check(&mut self, env: &Environment, payments: &[PaymentRecord], lnds: &[LndView]) {
         let within_ms = u64::try_from((TAKEN_WITHIN * env.swarm.pace).as_millis()).unwrap_or(u64::MAX);
+        // Random delays beyond the election timeout cost the leader its quorum without any fault.
+        let network = &env.swarm.network;
+        let stalls = env.network.can_take(env.swarm.timing().election_min);
+        let within_ms = within_ms + if stalls { 2 * network.slow_ms.end() } else { 0 };
         let judged = judge(payments, lnds, &self.open, within_ms);
         env.report(judged.unexcused);
         self.counts = judged.counts;
