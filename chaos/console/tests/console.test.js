@@ -294,7 +294,8 @@ describe("a cluster's console", () => {
     for (const path of writes) {
       assert.equal(
         (await demo.call("POST", path.slice(1), token, {})).status,
-        path.endsWith("login") ? 401 : 403,
+        // These two take only a macaroon, and no session.
+        ["/mux/v1/login", "/mux/v1/pay"].includes(path) ? 401 : 403,
         path,
       );
     }
