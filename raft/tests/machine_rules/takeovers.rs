@@ -124,3 +124,17 @@ fn only_a_forced_removal_of_its_node_gives_up_a_running_takeover() {
     world.manage(remove);
     assert_eq!(takeover(&world), None);
 }
+
+#[test]
+fn a_node_whose_payments_an_application_may_track_is_removed_only_after_the_cluster_has_adopted_them() {
+    let mut world = shared_cluster();
+    let scan =
+        NodeScan { id: 7, node: node(1), add_index: 0, settle_index: 0, payment_index: 1, final_until: 0 };
+    world.manage(ApplicationCommand::Takeover(app(1), TakeoverCommand::Begin(scan)));
+    world.manage(list(1, 7, Vec::new(), true));
+    let remove = Command::RemoveFrontNode { node: node(1), force: false };
+    assert_eq!(world.run(remove.clone()), refused(Reason::NodeHasEarlierPayments(node(1))));
+    let exclusive = mux_raft::machine::sending::SendingCommand::SetExclusive { node: node(1), is_exclusive: true };
+    assert_eq!(world.run(Command::Sending(Box::new(exclusive))), Reply::Done);
+    assert_eq!(world.run(remove), Reply::Done);
+}

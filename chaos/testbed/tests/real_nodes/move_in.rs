@@ -10,6 +10,7 @@ use mux_proto::invoicesrpc::{
 use mux_proto::lnrpc::invoice::InvoiceState;
 use mux_proto::lnrpc::{self, AddInvoiceResponse, Invoice, InvoiceSubscription};
 use mux_proto::mux::v1::{OutgoingPayment, PayRequest};
+use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::types::Preimage;
 use serde_json::json;
 use std::path::Path;
@@ -177,7 +178,36 @@ async fn a_moved_application_gets_each_settlement_of_its_old_invoices_once(backe
         assert_eq!(expect(&mut subscribe(&shops[2], add_index, 0), &all).await, last);
     }
     setup.network.cluster.restart_replica(1).unwrap();
+    setup.network.wait_ready().await;
+    Box::pin(repeat_while_the_node_is_down(&mut setup.network, &shops[2], &payout)).await;
     setup.network.end().await;
+}
+
+/// Sends a payout of the first front node again in each possible way.
+async fn repeat_while_the_node_is_down(network: &mut Network, shop: &rpc::Client, payout: &Order) {
+    network.step("an earlier payout neither fails nor repeats while the node is down");
+    let request = SendPaymentRequest {
+        payment_request: String::new(),
+        dest: hex::decode(&network.payers[0].pubkey).unwrap().into(),
+        payment_hash: hash_of(payout).into(),
+        payment_addr: look_up(&network.payers[0].client, payout).await.unwrap().payment_addr,
+        amt: 3_000,
+        ..payout.request.clone()
+    };
+    let by_hash = Order { request, ..payout.clone() };
+    let codes = || async {
+        let request = PayRequest { destination: payout.request.payment_request.clone(), ..Default::default() };
+        let paid: Result<OutgoingPayment, Status> = shop.call("/mux.v1.SendingService/Pay", request).await;
+        [paid.err(), payout.send(shop).await.err(), by_hash.send(shop).await.err()]
+            .map(|error| error.map(|status| status.code()))
+    };
+    network.fronts[0].stop().await;
+    assert_eq!(codes().await, [Some(Code::Unavailable); 3]);
+    assert_eq!(payout.track(shop).await.unwrap_err().code(), Code::Unavailable);
+    network.fronts[0].restart().await;
+    wait_until("the node answers again", || async { (codes().await == [Some(Code::AlreadyExists); 3]).then_some(()) })
+        .await;
+    assert!(super::payouts::payments(shop).await.is_empty());
 }
 
 scenario!([lnd_0_22_bbolt]: lnbits_moves_from_a_node_to_the_cluster_while_it_is_paid);

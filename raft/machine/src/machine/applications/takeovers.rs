@@ -137,6 +137,11 @@ impl Takeovers {
         found.map(|(id, takeover)| (*id, takeover))
     }
 
+    /// Returns whether an application may still track the payments that it made through a node.
+    pub(crate) fn has_payments_at(&self, node: &NodePubkey) -> bool {
+        self.all.values().any(|one| one.is_complete && one.scan.node == *node && one.scan.payment_index > 0)
+    }
+
     /// Gives up the open invoices of a node that is removed.
     pub(crate) fn abandon(&mut self, node: &NodePubkey, now_ms: LogTimeMs) {
         self.all.retain(|_, one| one.is_complete || one.scan.node != *node);

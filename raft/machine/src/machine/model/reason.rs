@@ -127,4 +127,6 @@ reasons! {
     TakeoverTooLarge(usize) = "the node has more than {0} open invoices: cancel some, or let them expire",
     TakeoverRuns(usize, NodePubkey) = "{0} invoices that the application took over from front node {1} can still be paid: wait until they \
         are final, or cancel them on the node. If the node is lost, remove it with force",
+    NodeHasEarlierPayments(NodePubkey) = "an application has moved from front node {0} and may still look up its payments there: run \
+        `muxcli payment exclusive` for the node first. If the node is lost, remove it with force",
 }

@@ -34,6 +34,9 @@ impl State {
         if !force && let Some((_, takeover)) = self.applications.takeovers.running_at(&node) {
             return invalid(Reason::TakeoverRuns(takeover.open.len(), node));
         }
+        if !force && self.applications.takeovers.has_payments_at(&node) && !self.sending.is_exclusive(&node) {
+            return invalid(Reason::NodeHasEarlierPayments(node));
+        }
         self.applications.takeovers.abandon(&node, self.now.time_ms);
         let Some(front) = self.cluster.front_nodes.get_mut(&node) else { return unknown(node) };
         front.session = None;

@@ -46,7 +46,7 @@ pub(in crate::handlers::lnd) async fn send_payment(
 }
 
 pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sent, Status> {
-    Box::pin(earlier::require_unsent(&call.context, &request.payment_request)).await?;
+    Box::pin(earlier::require_unsent(&call.context, &request.payment_request, &request.payment_hash)).await?;
     let Some(root_key) = call.caller.spending_key.filter(|_| is_for_invoice(&request)) else {
         let why = match (call.caller.spending_key, call.context.scope().application()) {
             (Some(_), _) => NO_INVOICE,

@@ -77,7 +77,17 @@ pub(in crate::handlers::lnd) async fn track_payment(
     let hash = PaymentHash(bytes_32("hash", &request.payment_hash)?);
     let only_final = request.no_inflight_updates;
     let found = match view(&call, hash).await?.latest.filter(|payment| !payment.has_failed()) {
-        Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final, Ok)),
+        Some(payment) => {
+            // An adopted payment has no preimage, but the application's former node does.
+            if payment.success().is_some_and(|paid| paid.is_foreign)
+                && let Ok(Some(found)) = earlier::payout(&call.context, hash).await
+                && found.0.status() == PaymentStatus::Succeeded
+            {
+                Some(node_updates(&call.context, found, true, only_final))
+            } else {
+                Some(updates(Arc::clone(&call.context), payment, only_final, Ok))
+            }
+        }
         None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
     };
     let is_unknown =
@@ -99,10 +109,19 @@ async fn confirm_unpaid(
     hash: PaymentHash,
     only_final: bool,
 ) -> Result<Option<Updates<Payment>>, Status> {
+    let earlier = earlier::payout(&call.context, hash).await?;
+    let is_live = earlier.as_ref().is_some_and(|(payment, _)| payment.status() != PaymentStatus::Failed);
+    let later = if is_live { None } else { later_payment(call, hash, only_final).await? };
+    Ok(later.or_else(|| earlier.map(|found| node_updates(&call.context, found, true, only_final))))
+}
+
+/// Returns the updates of a payment that the cluster or a paying node has, once no start can be under way.
+async fn later_payment(
+    call: &Call,
+    hash: PaymentHash,
+    only_final: bool,
+) -> Result<Option<Updates<Payment>>, Status> {
     let context = &call.context;
-    if let Some(found) = earlier::payout(context, hash).await? {
-        return Ok(Some(node_updates(context, found, true, only_final)));
-    }
     if !context.sender.is_in_use() {
         return Ok(None);
     }

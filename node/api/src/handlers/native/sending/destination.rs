@@ -3,9 +3,10 @@
 use crate::handlers::native::offers::fetch::{from_offer, take_turn};
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
-use mux_proto::mux::v1::FetchInvoiceRequest;
+use mux_proto::mux::v1::{FetchInvoiceRequest, PayRequest};
 use mux_raft::machine::model::Recipient;
 use mux_raft::types::Msat;
+use muxd_common::input::amount::parse_amount;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_common::input::pay_link::{PayLink, parse_pay_link};
 use muxd_common::input::payment_request::parse_foreign_invoice;
@@ -31,13 +32,30 @@ fn invalid(why: impl Display) -> ApiError {
     ApiError::Invalid(format!("destination: {why}"))
 }
 
+/// Returns the parameters of a BIP 321 URI in lower case, or nothing for any other text.
+fn uri_parameters(text: &str) -> Vec<String> {
+    let parameters = text.trim().split(['?', '&']).skip(1).map(str::to_ascii_lowercase);
+    if text.to_ascii_lowercase().contains("bitcoin:") { parameters.collect() } else { Vec::new() }
+}
+
+/// Returns the request's amount, or else that of its URI, or else 0. A shop that approves the URI's amount must not pay a larger
+/// invoice inside it.
+pub(super) fn given_amount(request: &PayRequest) -> Result<Msat, ApiError> {
+    let parameters = uri_parameters(&request.destination);
+    match parameters.iter().find_map(|one| one.strip_prefix("amount=")) {
+        Some(btc) if request.amount_msat == 0 => {
+            parse_amount(&format!("{btc}btc")).map_err(|_| invalid("the URI's amount is not a number of bitcoins"))
+        }
+        _ => Ok(Msat(request.amount_msat)),
+    }
+}
+
 impl Destination {
     pub(super) fn parse(text: &str) -> Result<Self, ApiError> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(invalid(format_args!("use at most {TEXT_BYTES_MAX} bytes")));
         }
-        let lower = text.to_ascii_lowercase();
-        if lower.contains("bitcoin:") && lower.split(['?', '&']).skip(1).any(|one| one.starts_with("req-")) {
+        if uri_parameters(text).iter().any(|one| one.starts_with("req-")) {
             return Err(invalid(
                 "the URI requires a parameter that the cluster does not know: ask for an invoice",
             ));
@@ -161,5 +179,21 @@ async fn of_lnurl(
             fetched.map_err(|why| ApiError::Precondition(format!("{host} gave no invoice: {why:#}")))
         }
         Err(_) => Err(ApiError::Unavailable(format!("{host} gave no invoice in time"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_amount_of_a_uri_counts_unless_the_request_has_one() {
+        let given = |destination: &str, amount_msat| {
+            given_amount(&PayRequest { destination: destination.into(), amount_msat, ..Default::default() }).ok()
+        };
+        let uri = "BITCOIN:?AMOUNT=0.001&lightning=lnbc1";
+        assert_eq!([given(uri, 0), given(uri, 7)], [Some(Msat(100_000_000)), Some(Msat(7))]);
+        assert_eq!(given("https://pay.example/?amount=1", 0), Some(Msat::ZERO));
+        assert_eq!(given("bitcoin:?amount=all", 0), None);
     }
 }

@@ -3,7 +3,7 @@
 //! The entry that starts a payment also binds its idempotency key, and the state machine ignores a second start with that key.
 //! So whatever happened to this call's own start, the key's payment is the answer.
 
-use super::destination::Destination;
+use super::destination::{Destination, given_amount};
 use super::view;
 use crate::handlers::shared::context::{Context, deadline, record_payment_hash};
 use crate::handlers::shared::error::ApiError;
@@ -54,7 +54,7 @@ pub(super) async fn pay(
     let (caller, request) = (PaymentCaller::of(&call), call.get_ref());
     let root_key = caller.spending_key.ok_or_else(|| Status::permission_denied(NO_BUDGET))?;
     let destination = Destination::parse(&request.destination)?;
-    let amount = destination.amount(Msat(request.amount_msat))?;
+    let amount = destination.amount(given_amount(request)?)?;
     let annotation =
         Annotation::new(request.reference.clone(), request.metadata.clone()).map_err(ApiError::from)?;
     let key = idempotency_key(&request.idempotency_key, call.metadata())?;
@@ -139,7 +139,7 @@ impl Call<'_> {
     async fn start(&self, destination: Destination, amount: Msat) -> Result<OutgoingPayment, Status> {
         let context = self.context;
         let (invoice, recipient) = destination.invoice(context, self.root_key, amount, self.deadline).await?;
-        Box::pin(earlier::require_unsent(context, invoice.text())).await?;
+        Box::pin(earlier::require_unsent(context, invoice.text(), &[])).await?;
         let signed = |msat: u64| i64::try_from(msat).unwrap_or(i64::MAX);
         let request = SendPaymentRequest {
             payment_request: invoice.text().to_owned(),
