@@ -15,8 +15,8 @@ use tower::util::BoxCloneSyncService;
 /// Maximum size of the response headers, in bytes. hyper requires at least 8 KiB.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// Maximum number of idle connections per client.
-const IDLE_MAX: usize = 8;
+/// Maximum number of idle connections per client. A busy webhook's responses arrive in bursts.
+const IDLE_MAX: usize = 64;
 
 /// A bidirectional byte stream, such as a TCP connection.
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}

@@ -12,6 +12,7 @@
 //! * [`run`]: the dispatcher task on the leader.
 
 mod allowed;
+mod concurrency;
 mod deliveries;
 mod dispatcher;
 mod egress;

@@ -2,7 +2,7 @@
 //! and when to retry.
 //!
 //! * Changes of one invoice are sent in order. Different invoices do not wait for each other.
-//! * Retries use at most half of the parallel deliveries, so that new events still get through.
+//! * Retries use at most half of the lowest number of concurrent deliveries, so that new events still get through.
 //! * Only a bounded window of undelivered changes is in memory. An event that has been read and is not in the window is
 //!   done.
 //! * A checkpoint ([`Progress`]) records in the Raft log which events are done. The next leader sends all others,
@@ -11,6 +11,7 @@
 //!   Otherwise the next leader would retry the dead letter, and it would arrive out of order.
 //! * While the list of dead letters is full, failing events are retried without end.
 
+use super::concurrency::Concurrency;
 use super::message::Change;
 use mux_raft::machine::{DEAD_LETTERS_KEPT, DEAD_LETTERS_PER_ENTRY_MAX, DeliveryCursor, OPEN_EVENTS_MAX};
 use mux_raft::mutant::{Mutant, planted};
@@ -31,7 +32,7 @@ pub struct DeliveryPolicy {
     pub longest_pause: Duration,
     /// The retry period. An event that fails this long after its first attempt becomes a dead letter.
     pub give_up_after: Duration,
-    /// Maximum number of concurrent deliveries.
+    /// The number of concurrent deliveries that a receiver must take. It gets more while it keeps up.
     pub parallel: usize,
     /// Maximum number of undelivered changes in memory.
     pub window: usize,
@@ -123,6 +124,8 @@ struct PendingDelivery<C> {
 struct AttemptHistory {
     first: Duration,
     last: Duration,
+    /// The number of deliveries in flight at the start of the last attempt.
+    open: usize,
     /// The value of [`Schedule::taken`] at the first attempt.
     taken: u64,
 }
@@ -156,6 +159,7 @@ pub struct Schedule<C> {
     fresh: BTreeSet<u64>,
     again: BTreeSet<(Duration, u64)>,
     under_way: usize,
+    concurrency: Concurrency,
     /// Number of deliveries in flight that are retries.
     repeated: usize,
     /// Number of changes that the receiver has accepted.
@@ -191,6 +195,7 @@ impl<C: ScheduledChange> Schedule<C> {
             fresh: BTreeSet::new(),
             again: BTreeSet::new(),
             under_way: 0,
+            concurrency: Concurrency::new(rules.parallel),
             repeated: 0,
             taken: 0,
             newest_done: 0,
@@ -214,6 +219,11 @@ impl<C: ScheduledChange> Schedule<C> {
     /// Records how many dead letters the Raft log lists.
     pub fn set_listed(&mut self, count: usize) {
         self.listed = count;
+    }
+
+    /// Records how many feeds the leader delivers.
+    pub(super) fn set_feeds(&mut self, count: usize) {
+        self.concurrency.share_with(count);
     }
 
     fn has_place_for_dead_letter(&self) -> bool {
@@ -303,7 +313,7 @@ impl<C: ScheduledChange> Schedule<C> {
     /// Returns the next change to send now. The caller must report the result with [`Self::delivered`] or
     /// [`Self::failed`].
     pub fn next(&mut self, now: Duration) -> Option<C> {
-        if self.under_way >= self.rules.parallel {
+        if self.under_way >= self.concurrency.limit() {
             return None;
         }
         let due = self.again.first().filter(|(due, _)| *due <= now && self.may_repeat()).copied();
@@ -318,9 +328,9 @@ impl<C: ScheduledChange> Schedule<C> {
         let waiting = self.waiting.get_mut(&sequence)?;
         waiting.stage = DeliveryStage::UnderWay { is_repeat: due.is_some() };
         waiting.attempts = waiting.attempts.saturating_add(1);
-        let first = AttemptHistory { first: now, last: now, taken: self.taken };
-        waiting.tried = Some(AttemptHistory { last: now, ..waiting.tried.unwrap_or(first) });
         self.under_way = self.under_way.saturating_add(1);
+        let (first, taken) = waiting.tried.map_or((now, self.taken), |tried| (tried.first, tried.taken));
+        waiting.tried = Some(AttemptHistory { first, last: now, open: self.under_way, taken });
         Some(waiting.change.clone())
     }
 
@@ -331,7 +341,7 @@ impl<C: ScheduledChange> Schedule<C> {
     /// Returns the time at which [`Self::next`] will return a retry, if nothing else happens before then.
     #[must_use]
     pub fn next_at(&self) -> Option<Duration> {
-        let has_place = self.under_way < self.rules.parallel && self.may_repeat();
+        let has_place = self.under_way < self.concurrency.limit() && self.may_repeat();
         self.again.first().filter(|_| has_place).map(|(due, _)| *due)
     }
 
@@ -341,6 +351,9 @@ impl<C: ScheduledChange> Schedule<C> {
             return;
         }
         self.taken = self.taken.saturating_add(1);
+        if let Some(tried) = self.waiting.get(&sequence).and_then(|waiting| waiting.tried) {
+            self.concurrency.delivered(now.saturating_sub(tried.last), tried.open);
+        }
         if let Some(done) = self.end(sequence) {
             self.advance(&done.payment_hash());
         }
@@ -361,6 +374,7 @@ impl<C: ScheduledChange> Schedule<C> {
     /// dead letter.
     pub fn failed(&mut self, sequence: u64, failure: Failure, now: Duration, chance: f64) -> bool {
         let Some(attempts) = self.land(sequence) else { return false };
+        self.concurrency.failed();
         let pause = self.rules.pause(attempts, chance);
         let requested_pause = failure.retry_after.unwrap_or_default().min(self.rules.longest_pause);
         let Some(waiting) = self.waiting.get(&sequence) else { return false };

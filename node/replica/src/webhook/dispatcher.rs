@@ -161,6 +161,8 @@ impl Dispatcher {
                 }
             }
         });
+        let feeds = routes.values().filter(|route| route.active).count();
+        routes.values_mut().for_each(|route| route.deliveries.set_feeds(feeds));
         self.failures.retain(|feed| routes.contains_key(feed));
     }
 

@@ -311,6 +311,47 @@ fn a_failed_event_is_not_dead_lettered_early_while_other_events_are_only_queued(
     assert_eq!(deliveries.next_at(), Some(3 * SECOND));
 }
 
+/// Offers 500 events per second for 20 s to a receiver that takes `time` per request and works on `workers` at once.
+/// Returns how many it accepted and refused, and the most requests that it had open in the last 10 s.
+fn under_load(time: Duration, workers: usize, fails_above: usize, feeds: usize) -> (u64, u64, usize) {
+    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &DeliveryCursor::default());
+    deliveries.set_feeds(feeds);
+    let (mut open, mut offered, mut refusals, mut most) = (VecDeque::<(u64, Duration)>::new(), 0, 0, 0);
+    for step in 1..=10_000 {
+        let now = step * Duration::from_millis(2);
+        while offered < u64::from(step) && deliveries.wants().is_some() {
+            offered += 1;
+            deliveries.offer(offered, Some(change(offered, offered)));
+        }
+        while let Some((sequence, _)) = open.pop_front_if(|(_, done)| *done <= now) {
+            deliveries.delivered(sequence, now);
+        }
+        for sequence in start_due(&mut deliveries, now) {
+            let free = open.len().checked_sub(workers).map_or(now, |earlier| open[earlier].1);
+            if open.len() < fails_above {
+                open.push_back((sequence, free + time));
+            } else {
+                refusals += 1;
+                deliveries.failed(sequence, Failure { is_absent: true, ..refused() }, now, 0.5);
+            }
+        }
+        most = if step > 5_000 { most.max(open.len()) } else { 0 };
+    }
+    (deliveries.taken, refusals, most)
+}
+
+#[test]
+fn the_concurrency_grows_for_a_slow_receiver_but_not_for_one_that_struggles() {
+    let time = Duration::from_millis(200);
+    let (accepted, _, most) = under_load(time, usize::MAX, usize::MAX, 2);
+    assert!(accepted >= 9_800 && most <= 128, "{accepted}, {most}");
+    assert_eq!(under_load(time, usize::MAX, usize::MAX, 64).2, 8, "all feeds share the open files");
+    let (accepted, _, most) = under_load(time, 1, usize::MAX, 1);
+    assert!(accepted >= 99 && most <= 32, "a queue must not reach the timeout: {accepted}, {most}");
+    let (accepted, refusals, _) = under_load(time, usize::MAX, 8, 1);
+    assert!(accepted >= 700 && refusals <= accepted / 10, "{accepted}, {refusals}");
+}
+
 mod history;
 
 #[test]
