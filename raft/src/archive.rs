@@ -6,16 +6,19 @@
 //! replica.
 //!
 //! * `disk`: the on-disk archive for replicas. `memory`: the in-memory archive for tests.
-//! * `keys`: the index keys of records. `reading`, `events`, `payments`, `references`, `ledger`: queries that combine the state
-//!   and the archive. `scoped`: the view of one application.
+//! * `keys`: the index keys of records. `catalog`: the index for filtered lists. `page`: the range of a list.
+//! * `reading`, `events`, `payments`, `references`, `ledger`: queries that combine the state and the archive.
+//!   `scoped`: the view of one application.
 //! * `state_cell`: holds both. `recent_hashes`: the state's last hashes.
 
 mod bounds;
+mod catalog;
 mod disk;
 mod events;
 mod keys;
 mod ledger;
 mod memory;
+mod page;
 mod payments;
 mod reading;
 pub(crate) mod recent_hashes;
@@ -26,6 +29,7 @@ pub(crate) mod state_cell;
 #[cfg(test)]
 mod tests;
 
+pub use catalog::{RecordState, Selection};
 #[cfg(test)]
 pub(crate) use disk::DiskArchive;
 pub use disk::{ArchiveOpenError, DiskArchives};
@@ -33,7 +37,8 @@ pub use events::EventPage;
 pub use keys::{InvoiceOrder, RecordKeys};
 pub use ledger::LedgerView;
 pub use memory::MemoryArchive;
-pub use reading::{FoundInvoice, InvoicePage};
+pub use page::InvoicePage;
+pub use reading::FoundInvoice;
 pub use references::TooManyReferences;
 pub use scoped::ScopedCell;
 
@@ -46,7 +51,7 @@ use crate::machine::model::archive::{
 };
 use crate::machine::model::parts::Part;
 use crate::machine::sending::OutgoingPayment;
-use crate::types::{ApplicationId, PaymentHash};
+use crate::types::{ApplicationId, PaymentHash, Scope};
 use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
@@ -175,6 +180,17 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
         owner: ApplicationId,
         page: InvoicePage,
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable>;
+
+    /// Returns the indexes of the records that may be in one page of a selection, in the page's order. Returns `None` if the
+    /// catalog is still loading, or if the archive does not end at `tip`, so call this while the state is locked. Never blocks
+    /// on disk I/O.
+    fn select(
+        &self,
+        tip: &ArchiveTip,
+        scope: Scope,
+        selection: &Selection,
+        page: InvoicePage,
+    ) -> Option<Vec<u64>>;
 
     /// Returns up to `limit` records that may have this key in the hash index, newest first.
     ///

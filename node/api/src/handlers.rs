@@ -24,4 +24,5 @@ pub use native::{Cluster, Invoices, REPLICA_STOPPED, UNCONFIRMED_BACKUP, Webhook
 pub use shared::context::{ApiConfig, Context, DrainOrder, DrainReport, LinkView, SharedContext};
 pub use shared::error::ApiError;
 pub use shared::events::AFTER_SEQUENCE;
+pub(crate) use shared::pages::{InPieces, send_attached};
 pub use shared::restore_gaps::describe_gap;

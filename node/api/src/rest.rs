@@ -13,7 +13,7 @@
 //!
 //! * `table`, `unserved`, `request`: map an HTTP request to an RPC.
 //! * `call`: calls the gRPC service.
-//! * `lines`: writes streams. `muxd_common::rest` parses requests, and writes other responses and errors.
+//! * `lines`, `list`: write streams and large lists. `muxd_common::rest` parses requests, and writes other responses and errors.
 //! * `leftover`: drains an unread request body.
 //! * `websocket`, `cors`: support browsers.
 //! * `openapi`: generates the document that is served at [`OPENAPI`].
@@ -23,6 +23,7 @@ pub mod connection;
 mod cors;
 mod leftover;
 mod lines;
+mod list;
 mod openapi;
 mod request;
 mod table;
@@ -41,6 +42,7 @@ use axum::http::{Method, Request, Response};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use json::{HtmlEscaping, MessageDescriptors};
+use muxd_access::rpc::{self, Rpc};
 use muxd_common::rest::{fields, json, read, refusal, url};
 use muxd_console::files;
 use prost_reflect::MethodDescriptor;
@@ -87,6 +89,8 @@ struct GatewayState {
     origins: Origins,
     /// The tasks that serve HTTP/1.1 connections and WebSockets.
     tasks: TaskTracker,
+    /// Held while a piece of a list is converted, so that lists leave the other threads to Raft.
+    list_turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -99,7 +103,8 @@ impl Rest {
     /// Creates a gateway for the LND services in `routes`.
     #[must_use]
     pub fn new(routes: Routes, origins: Origins) -> Self {
-        let shared = GatewayState { origins, tasks: TaskTracker::new() };
+        let shared =
+            GatewayState { origins, tasks: TaskTracker::new(), list_turn: tokio::sync::Mutex::default() };
         Self { routes: routes.prepare(), shared: Arc::new(shared) }
     }
 
@@ -192,7 +197,9 @@ impl Rest {
             })?;
             let mut text = String::new();
             MESSAGES.write(&message, HtmlEscaping::Plain, &mut text);
-            let mut response = refusal::json(text.into());
+            let is_list = rpc::find(call.path.path()).is_some_and(Rpc::is_large_list);
+            let mut response =
+                if is_list { list::respond(self, text, answers).await? } else { refusal::json(text.into()) };
             response.headers_mut().extend(shown(&headers));
             Ok(response)
         };

@@ -9,6 +9,7 @@ use crate::handlers::native::{
 use crate::handlers::{
     Cluster, Context, Invoices, LnmuxService, Webhooks, add_lnd_services, answer_elsewhere,
 };
+use crate::handlers::{InPieces, send_attached};
 use crate::hidden_paths::hide_paths;
 use crate::instrument::InstrumentLayer;
 use crate::rest::connection::Http1;
@@ -189,7 +190,8 @@ async fn serve(State(context): State<Arc<Context>>, request: Request, next: Next
     if let Some(refusal) = refusal.or_else(|| refuse_if_suspended(&context, path)) {
         return refusal.into_http();
     }
-    audit::log_action(request, next).await
+    let in_pieces = request.extensions().get::<InPieces>().is_some();
+    send_attached(audit::log_action(request, next).await, in_pieces)
 }
 
 /// The client API's services with their middleware, independent of the transport.

@@ -10,7 +10,7 @@
 //! snapshot waits for a sync before it gets its final file name.
 //!
 //! Readers check the queue first, then the file. Every read verifies the record's CRC. Opening the archive verifies
-//! only the last record, and a background thread then verifies all records and their index entries.
+//! only the last record, and a background thread then verifies all records and their index entries, and fills the catalog.
 //!
 //! Deleting records does not shrink the file, but the freed space is reused.
 //!
@@ -30,7 +30,7 @@ mod writer;
 use super::bounds::ArchiveBounds;
 use super::keys::{internal_payment_key, page_key, payment_key, scoped_payment_key};
 use super::records::{ALL_RECORDS, events_in, into_invoice, into_page, invoice_in, parts_in, payment_in};
-use super::{Archive, ArchiveSpace, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
+use super::{Archive, ArchiveSpace, InvoiceOrder, InvoicePage, OpenArchive, Selection, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::books::ledger::LedgerPage;
 use crate::machine::model::Event;
@@ -479,6 +479,18 @@ impl Archive for DiskArchive {
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
         let index = (Scope::Application(owner), page.order, page.first..=page.last);
         self.numbered(|number| records.contains(&number), index, page.newest_first, page.limit)
+    }
+
+    fn select(
+        &self,
+        tip: &ArchiveTip,
+        scope: Scope,
+        selection: &Selection,
+        page: InvoicePage,
+    ) -> Option<Vec<u64>> {
+        let queue = self.shared.queue.lock();
+        (self.is_checked() && queue.bounds.end().0 == tip.next)
+            .then(|| queue.catalog.select(scope, selection, page))
     }
 
     fn with_key(

@@ -1,4 +1,5 @@
 use super::bounds::ArchiveBounds;
+use super::catalog::{Catalog, CatalogEntry, Selection};
 use super::keys::{internal_payment_key, payment_key, scoped_payment_key};
 use super::records::{RecordMap, events_in, into_page, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
@@ -25,6 +26,8 @@ pub struct MemoryArchive {
 #[derive(Debug, Default)]
 struct ArchiveContents {
     records: RecordMap,
+    /// It keeps the pruned records, as that of the disk does for a while.
+    catalog: Catalog,
     bounds: ArchiveBounds,
     /// The bounds at the last sync.
     synced: ArchiveBounds,
@@ -43,7 +46,7 @@ impl MemoryArchive {
         kept.retain(|record| synced.has_had(record.number));
         kept.sort_unstable_by_key(|record| record.number);
         *inner = ArchiveContents { bounds: synced, synced, ..ArchiveContents::default() };
-        kept.into_iter().for_each(|record| inner.records.insert(record));
+        kept.into_iter().for_each(|record| inner.insert(record));
     }
 }
 
@@ -64,10 +67,15 @@ impl ArchiveContents {
         invoice_in(&record.filter(|record| tip.contains(record.number))?.record)
     }
 
+    fn insert(&mut self, record: Arc<NewRecord>) {
+        CatalogEntry::of(&record.record).inspect(|entry| self.catalog.insert(entry));
+        self.records.insert(record);
+    }
+
     fn push(&mut self, record: NewRecord) -> Result<(), ArchiveUnreadable> {
         let number = record.number;
         if self.bounds.take(number, record.hash_after)? {
-            self.records.insert(Arc::new(record));
+            self.insert(Arc::new(record));
             return Ok(());
         }
         let same = self.records.get(number).is_some_and(|known| known.hash_after == record.hash_after);
@@ -269,6 +277,17 @@ impl Archive for MemoryArchive {
         } else {
             found.take(page.limit).collect()
         })
+    }
+
+    fn select(
+        &self,
+        tip: &ArchiveTip,
+        scope: Scope,
+        selection: &Selection,
+        page: InvoicePage,
+    ) -> Option<Vec<u64>> {
+        let inner = self.inner.read();
+        (inner.bounds.end().0 == tip.next).then(|| inner.catalog.select(scope, selection, page))
     }
 
     fn with_key(

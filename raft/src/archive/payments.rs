@@ -2,12 +2,12 @@
 
 use super::records::payment_in;
 use super::state_cell::StateCell;
-use super::{InvoiceOrder, InvoicePage, ScopedCell};
+use super::{InvoiceOrder, InvoicePage, ScopedCell, Selection};
+use crate::machine::ScopedState;
 use crate::machine::State;
 use crate::machine::model::archive::{ArchiveTip, ArchiveUnreadable};
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{PaymentHash, Scope};
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 impl StateCell {
@@ -141,25 +141,85 @@ impl ScopedCell<'_> {
         newest_first: bool,
         limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
-        let (numbers, first_record, in_flight) = self.read(|state| {
-            let numbers = *numbers.start()..=state.unscoped().payment_sequence().min(*numbers.end());
-            let in_range = state.payments_in_flight().filter(|payment| numbers.contains(&payment.index));
-            let in_flight: Vec<_> = in_range.map(|payment| (payment.index, payment.clone())).collect();
-            (numbers, state.unscoped().books.archive_tip().first, in_flight)
-        });
-        if numbers.is_empty() {
-            return Ok(Vec::new());
-        }
-        let archived = match self.scope {
-            Scope::Cluster => self.cell.archive().payments(first_record, numbers, newest_first, limit)?,
-            Scope::Application(owner) => {
-                let (first, last) = numbers.into_inner();
-                let page = InvoicePage { order: InvoiceOrder::Payments, first, last, newest_first, limit };
-                let found = self.cell.archive().owned(first_record..u64::MAX, owner, page)?;
-                found.iter().filter_map(|(sequence, record)| Some((*sequence, payment_in(record)?))).collect()
+        let (first, last) = numbers.into_inner();
+        let page = InvoicePage { order: InvoiceOrder::Payments, first, last, newest_first, limit };
+        let read = self.read(|state| PaymentRead::begin(state, page));
+        self.finish_read(read, None)
+    }
+
+    /// Lists the payments of a page that are in flight or in a selection, and possibly others. Only an empty result means that
+    /// there are no more. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn select_payments(
+        &self,
+        mut page: InvoicePage,
+        selection: &Selection,
+    ) -> Result<Vec<OutgoingPayment>, ArchiveUnreadable> {
+        while page.first <= page.last && page.limit > 0 {
+            let (mut read, indexes) = self.read(|state| {
+                let tip = state.unscoped().books.archive_tip();
+                (
+                    PaymentRead::begin(state, page),
+                    self.cell.archive().select(tip, self.scope, selection, page),
+                )
+            });
+            let covered = page.covered_by(indexes.as_deref().unwrap_or_default(), |index| *index);
+            read.page = InvoicePage { last: covered.last.min(read.page.last), ..covered };
+            let events = self.finish_read(read, indexes.as_deref())?;
+            page = page.after(covered.covered_by(&events, |(sequence, _)| *sequence).end());
+            let starts = events.into_iter().filter(|(sequence, payment)| *sequence == payment.index);
+            let payments: Vec<_> = starts.map(|(_, payment)| payment).collect();
+            if !payments.is_empty() {
+                return Ok(payments);
             }
-        };
-        let events = archived.into_iter().chain(in_flight).collect::<BTreeMap<_, _>>().into_iter();
-        Ok(if newest_first { events.rev().take(limit).collect() } else { events.take(limit).collect() })
+        }
+        Ok(Vec::new())
+    }
+
+    /// Adds the archived events with these sequence numbers, or all of the page.
+    fn finish_read(
+        &self,
+        read: PaymentRead,
+        numbers: Option<&[u64]>,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        let (PaymentRead { page, first_record, in_flight: mut events }, archive) =
+            (read, self.cell.archive());
+        for run in page.runs(numbers).into_iter().filter(|run| run.first <= run.last) {
+            if let Scope::Application(owner) = self.scope {
+                let found = archive.owned(first_record..u64::MAX, owner, run)?;
+                events.extend(
+                    found.iter().filter_map(|(sequence, record)| Some((*sequence, payment_in(record)?))),
+                );
+            } else {
+                events.extend(archive.payments(
+                    first_record,
+                    run.first..=run.last,
+                    run.newest_first,
+                    run.limit,
+                )?);
+            }
+        }
+        page.arrange(&mut events, |(sequence, _)| *sequence);
+        Ok(events)
+    }
+}
+
+/// The part of a page of payments that is in the state.
+struct PaymentRead {
+    /// The page, up to the state's last event.
+    page: InvoicePage,
+    first_record: u64,
+    in_flight: Vec<(u64, OutgoingPayment)>,
+}
+
+impl PaymentRead {
+    fn begin(state: ScopedState<'_>, page: InvoicePage) -> Self {
+        let page = InvoicePage { last: state.unscoped().payment_sequence().min(page.last), ..page };
+        let mut in_flight: Vec<_> = state.payments_in_flight().collect();
+        page.arrange(&mut in_flight, |payment| payment.index);
+        let in_flight = in_flight.into_iter().map(|payment| (payment.index, payment.clone())).collect();
+        Self { page, first_record: state.unscoped().books.archive_tip().first, in_flight }
     }
 }

@@ -2,13 +2,14 @@
 
 use super::records::into_invoice;
 use super::state_cell::StateCell;
-use super::{InvoiceOrder, ScopedCell};
+use super::{InvoiceOrder, InvoicePage, ScopedCell, Selection};
 use crate::machine::model::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
 use crate::machine::model::parts::Part;
 use crate::machine::model::{Htlc, Invoice, InvoiceState};
 use crate::machine::restore::receipt::Receipt;
 use crate::machine::{ScopedState, State};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, PaymentHash, Scope};
+use std::collections::HashSet;
 
 /// An invoice together with the HTLCs of its set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,21 +43,6 @@ impl FoundInvoice {
             settle_deadline_ms: None,
         }
     }
-}
-
-/// The range and order of an invoice listing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InvoicePage {
-    /// The index by which to select and sort invoices.
-    pub order: InvoiceOrder,
-    /// The lowest index value to include.
-    pub first: u64,
-    /// The highest index value to include.
-    pub last: u64,
-    /// Whether to list in descending order.
-    pub newest_first: bool,
-    /// The maximum number of invoices.
-    pub limit: usize,
 }
 
 impl StateCell {
@@ -167,55 +153,72 @@ impl ScopedCell<'_> {
     ///
     /// # Errors
     /// Fails if the archive cannot be read.
-    pub fn list_invoices(&self, mut page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
-        loop {
-            let mut found = self.list_all(page)?;
-            let Some(last) = found.last().map(|found| number_of(&found.invoice, page.order)) else {
-                return Ok(found);
-            };
+    pub fn list_invoices(&self, page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
+        self.select_invoices(page, None)
+    }
+
+    /// Lists invoices like [`Self::list_invoices`], but skips most of those outside a selection. The caller must skip the
+    /// rest. A selection applies only to the order [`InvoiceOrder::Added`].
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn select_invoices(
+        &self,
+        mut page: InvoicePage,
+        selection: Option<&Selection>,
+    ) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
+        while page.first <= page.last && page.limit > 0 {
+            let (mut found, covered) = self.list_all(page, selection)?;
             self.cell.read(|state| found.retain(|found| !state.receiving.is_deleted(&found.invoice.hash)));
             if !found.is_empty() {
                 return Ok(found);
             }
-            if page.newest_first {
-                page.last = last.saturating_sub(1);
-            } else {
-                page.first = last.saturating_add(1);
-            }
+            page = page.after(covered.end());
         }
+        Ok(Vec::new())
     }
 
-    fn list_all(&self, page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
-        let (mut found, tip, last_numbers) = self.read(|state| {
-            let all = state.unscoped();
-            (
-                in_memory(state, page),
-                *all.books.archive_tip(),
-                all.books.keep_finished_ms().map(|_| all.receiving.last_numbers()),
-            )
+    /// Returns the invoices of a page, including deleted ones, and the part of its range that they cover.
+    fn list_all(
+        &self,
+        mut page: InvoicePage,
+        selection: Option<&Selection>,
+    ) -> Result<(Vec<FoundInvoice>, InvoicePage), ArchiveUnreadable> {
+        let (order, unpaid) = (page.order, Selection::unpaid());
+        let index_of = |found: &FoundInvoice| number_of(&found.invoice, order);
+        let (mut found, tip, last_numbers, mut candidates) = self.read(|state| {
+            let (all, archive) = (state.unscoped(), self.cell.archive());
+            let tip = *all.books.archive_tip();
+            let select = || archive.select(&tip, self.scope, selection.unwrap_or(&unpaid), page);
+            let last_numbers = all.books.keep_finished_ms().map(|_| all.receiving.last_numbers());
+            (in_memory(state, page), tip, last_numbers, (order == InvoiceOrder::Added).then(select).flatten())
         });
-        let mut extend = |order| -> Result<(), ArchiveUnreadable> {
-            let page = InvoicePage { order, ..page };
-            let mut archived = self.archived_invoices(&tip, page)?;
-            if let Some(last_numbers) = last_numbers {
-                archived.extend(self.moved_invoices(&tip, covered_range(page, &archived, last_numbers))?);
+        page = page.covered_by(candidates.as_deref().unwrap_or_default(), |index| *index);
+        // An invoice can be found twice: in its current version, and later as an outdated unpaid record.
+        let extend = |found: &mut Vec<FoundInvoice>, page: InvoicePage, indexes: Option<&[u64]>| {
+            for run in page.runs(indexes) {
+                let mut archived = self.archived_invoices(&tip, run)?;
+                if let Some(last_numbers) = last_numbers {
+                    archived.extend(self.moved_invoices(&tip, covered_range(run, &archived, last_numbers))?);
+                }
+                found.extend(archived.into_iter().map(FoundInvoice::archived));
             }
-            found.extend(archived.into_iter().map(FoundInvoice::archived));
-            Ok(())
+            page.arrange(found, index_of);
+            Ok::<_, ArchiveUnreadable>(page.covered_by(found, index_of))
         };
-        extend(page.order)?;
-        if page.order == InvoiceOrder::Added {
-            extend(InvoiceOrder::Resting)?;
+        page = extend(&mut found, page, selection.and(candidates.as_deref()))?;
+        if order == InvoiceOrder::Added {
+            if let Some(candidates) = &mut candidates {
+                let known: HashSet<u64> = found.iter().map(index_of).collect();
+                candidates.retain(|index| page.contains(*index) && !known.contains(index));
+            }
+            page = extend(
+                &mut found,
+                InvoicePage { order: InvoiceOrder::Resting, ..page },
+                candidates.as_deref(),
+            )?;
         }
-        // An invoice can be in `found` twice: in its current version, and later as an outdated unpaid record. The sort
-        // is stable, so deduplication keeps the current version.
-        found.sort_by_key(|found| number_of(&found.invoice, page.order));
-        found.dedup_by_key(|found| number_of(&found.invoice, page.order));
-        if page.newest_first {
-            found.reverse();
-        }
-        found.truncate(page.limit);
-        Ok(found)
+        Ok((found, page))
     }
 
     /// Returns the invoices of `tip` that retention has since moved to the end of the archive. Their index entries point
@@ -259,12 +262,8 @@ fn covered_range(
         InvoiceOrder::Settled => settled,
         _ => added,
     };
-    let whole = InvoicePage { last: page.last.min(assigned), limit: usize::MAX, ..page };
-    match found.last().filter(|_| found.len() >= page.limit).map(|end| number_of(&end.invoice, page.order)) {
-        Some(first) if page.newest_first => InvoicePage { first, ..whole },
-        Some(last) => InvoicePage { last, ..whole },
-        None => whole,
-    }
+    let covered = page.covered_by(found, |one| number_of(&one.invoice, page.order));
+    InvoicePage { last: covered.last.min(assigned), limit: usize::MAX, ..covered }
 }
 
 fn number_of(invoice: &Invoice, order: InvoiceOrder) -> u64 {
@@ -280,23 +279,11 @@ fn number_of(invoice: &Invoice, order: InvoiceOrder) -> u64 {
 /// on the page's position.
 fn in_memory(state: ScopedState<'_>, page: InvoicePage) -> Vec<FoundInvoice> {
     let numbers = page.first..=page.last;
-    match page.order {
-        InvoiceOrder::Added => pick(state, page, state.invoices_added(numbers)),
-        InvoiceOrder::Decided => pick(state, page, state.invoices_decided(numbers)),
-        InvoiceOrder::Settled => pick(state, page, state.invoices_settled(numbers)),
+    let invoices = match page.order {
+        InvoiceOrder::Added => page.take(state.invoices_added(numbers)),
+        InvoiceOrder::Decided => page.take(state.invoices_decided(numbers)),
+        InvoiceOrder::Settled => page.take(state.invoices_settled(numbers)),
         InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts => Vec::new(),
-    }
-}
-
-fn pick<'state>(
-    state: ScopedState<'_>,
-    page: InvoicePage,
-    invoices: impl DoubleEndedIterator<Item = &'state Invoice>,
-) -> Vec<FoundInvoice> {
-    let found = |invoice| FoundInvoice::in_memory(state.unscoped(), invoice);
-    if page.newest_first {
-        invoices.rev().take(page.limit).map(found).collect()
-    } else {
-        invoices.take(page.limit).map(found).collect()
-    }
+    };
+    invoices.into_iter().map(|invoice| FoundInvoice::in_memory(state.unscoped(), invoice)).collect()
 }

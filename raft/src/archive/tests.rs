@@ -1,5 +1,6 @@
 //! Tests of the contract that both archives share, and of crashes and corruption on disk.
 
+mod catalog;
 mod contract;
 mod disk;
 mod engine;

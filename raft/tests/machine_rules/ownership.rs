@@ -2,7 +2,7 @@
 
 use super::applications::shared_cluster;
 use super::*;
-use mux_raft::archive::{InvoiceOrder, InvoicePage};
+use mux_raft::archive::{InvoiceOrder, InvoicePage, Selection};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings};
 use std::collections::BTreeMap;
@@ -31,6 +31,19 @@ pub(crate) fn assert_views_match(world: &MachineHarness) {
         let mut counts = BTreeMap::<InvoiceState, u64>::new();
         added.iter().for_each(|found| *counts.entry(found.invoice.state).or_default() += 1);
         assert_eq!(scoped.read(|state| state.invoice_counts()), counts);
+        for (state, newest_first, limit) in
+            counts.keys().flat_map(|state| [(*state, true, 1), (*state, false, 2)])
+        {
+            let selection = Selection::invoices(&[state], 0..u64::MAX);
+            let (mut page, mut selected) =
+                (InvoicePage::following(InvoiceOrder::Added, 0, newest_first, limit), Vec::new());
+            while let found @ [.., last] = &scoped.select_invoices(page, selection.as_ref()).unwrap()[..] {
+                page = page.after(last.invoice.add_index);
+                selected.extend(found.iter().filter(|one| one.invoice.state == state).cloned());
+            }
+            selected.sort_by_key(|one| !one.invoice.add_index);
+            assert!(selected.iter().eq(added.iter().filter(|one| one.invoice.state == state)), "{state:?}");
+        }
     }
 }
 

@@ -52,6 +52,7 @@ fn a_canceled_invoice_with_a_distant_expiry_does_not_block_pruning_of_later_reco
     assert_eq!(world.add_owned(1, 1, InvoiceKind::Hold), rejected(Rejection::InvoiceExists(hash(1))));
     assert_views_match(&world);
 
+    world.pass(60_000);
     let end = world.state.books.archive_tip().next;
     world.pass(60_000);
     assert_eq!(world.state.books.archive_tip().next, end, "a record moves once per retention period");

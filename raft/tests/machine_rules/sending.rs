@@ -5,8 +5,10 @@ mod isolation;
 mod keys;
 
 use super::*;
+use mux_raft::archive::{InvoiceOrder, InvoicePage, RecordState, Selection};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::sending::*;
+use mux_raft::types::Scope;
 
 const SHOP: u64 = 77;
 const HOUR_MS: u64 = 3_600_000;
@@ -295,12 +297,61 @@ fn retention_prunes_failed_payments_but_never_a_paid_hash() {
         world.jump(1);
     }
     let tip = world.state.books.archive_tip();
-    assert!(tip.first >= 3 && tip.next == tip.first + 1, "{tip:?}");
+    assert!(tip.first >= 2 && tip.next == tip.first + 1, "{tip:?}");
     assert_eq!(world.cell().find_payment(&hash(2)), Ok(None));
     world.sending(start(1, 9, 1_000, 0));
     let kept = world.payment(1);
     assert_eq!((&kept.success().unwrap().preimage, kept.order.payment_request.as_str()), (&preimage(1), ""));
     assert_eq!(world.cell().payment_events(1..=9, true, 9).unwrap(), [(2, kept.clone()), (1, kept)]);
+}
+
+#[test]
+fn an_idle_cluster_moves_no_paid_hash_from_level_15_on() {
+    for (level, moves) in [(level::FLOOR, true), (level::SINCE.idle_retention, false)] {
+        let mut world = MachineHarness::auto(1).at_level(level);
+        world.sending(budget(SHOP, "shop"));
+        world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
+        let pay_and_idle = |world: &mut MachineHarness, invoice: Option<u8>| {
+            if let Some(invoice) = invoice {
+                world.sending(start(invoice, invoice, 1_000, 0));
+                world.sending(end(invoice, invoice, paid(invoice), None));
+            }
+            (0..3).for_each(|_| world.jump(HOUR_MS));
+            world.state.books.archive_tip().next
+        };
+        assert_eq!(pay_and_idle(&mut world, Some(1)) != pay_and_idle(&mut world, None), moves);
+        world.assert_snapshot_is_complete();
+        pay_and_idle(&mut world, Some(2));
+        assert_eq!([1, 2].map(|invoice| world.payment(invoice).order.payment_request), ["", ""]);
+    }
+}
+
+#[test]
+fn a_selection_lists_the_payments_in_flight_and_those_in_its_states() {
+    let mut world = with_budget();
+    for (invoice, outcome) in [(1, Some(paid(1))), (2, Some(no_route())), (3, None), (4, Some(paid(4)))] {
+        world.sending(start(invoice, invoice, 1_000, 0));
+        outcome.into_iter().for_each(|outcome| world.sending(end(invoice, invoice, outcome, None)));
+    }
+    let behind = world.clone();
+    let list = |world: &MachineHarness, state, newest_first| {
+        let (cell, mut listed) = (world.cell(), Vec::new());
+        let mut page = InvoicePage::following(InvoiceOrder::Payments, 0, newest_first, 1);
+        let selection = Selection::States(vec![state], 0..u64::MAX);
+        while let [one] = &cell.scoped(Scope::Cluster).select_payments(page, &selection).unwrap()[..] {
+            page = page.after(one.index);
+            listed.push(one.hash);
+        }
+        listed
+    };
+    assert_eq!(list(&world, RecordState::Paid, false), [1, 3, 4].map(hash));
+    assert_eq!(list(&world, RecordState::Failed, true), [3, 2].map(hash));
+    world.sending(end(3, 3, no_route(), None));
+    assert_eq!(
+        list(&behind, RecordState::Failed, true),
+        [4, 3, 2, 1].map(hash),
+        "the catalog is ahead of that state"
+    );
 }
 
 #[test]

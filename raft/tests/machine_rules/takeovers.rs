@@ -134,7 +134,8 @@ fn a_node_whose_payments_an_application_may_track_is_removed_only_after_the_clus
     world.manage(list(1, 7, Vec::new(), true));
     let remove = Command::RemoveFrontNode { node: node(1), force: false };
     assert_eq!(world.run(remove.clone()), refused(Reason::NodeHasEarlierPayments(node(1))));
-    let exclusive = mux_raft::machine::sending::SendingCommand::SetExclusive { node: node(1), is_exclusive: true };
+    let exclusive =
+        mux_raft::machine::sending::SendingCommand::SetExclusive { node: node(1), is_exclusive: true };
     assert_eq!(world.run(Command::Sending(Box::new(exclusive))), Reply::Done);
     assert_eq!(world.run(remove), Reply::Done);
 }

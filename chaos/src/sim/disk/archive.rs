@@ -1,5 +1,7 @@
 use super::state::SimDisk;
-use mux_raft::archive::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, MemoryArchive, OpenArchive};
+use mux_raft::archive::{
+    Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, MemoryArchive, OpenArchive, Selection,
+};
 use mux_raft::machine::books::ledger::LedgerPage;
 use mux_raft::machine::model::Event;
 use mux_raft::machine::model::archive::{
@@ -8,7 +10,7 @@ use mux_raft::machine::model::archive::{
 use mux_raft::machine::model::parts::Part;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::replica::FatalErrorLatch;
-use mux_raft::types::{ApplicationId, CircuitKey, PaymentHash};
+use mux_raft::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::ops::{Range, RangeInclusive};
@@ -247,6 +249,16 @@ impl Archive for SimArchive {
         page: InvoicePage,
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
         self.content.owned(records, owner, page)
+    }
+
+    fn select(
+        &self,
+        tip: &ArchiveTip,
+        scope: Scope,
+        selection: &Selection,
+        page: InvoicePage,
+    ) -> Option<Vec<u64>> {
+        self.content.select(tip, scope, selection, page)
     }
 
     fn with_key(

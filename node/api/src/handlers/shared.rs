@@ -1,6 +1,6 @@
 //! What the APIs and the alarms share. It uses none of them.
 //!
-//! * `context` reads the state and submits commands. `error` and `view` convert the results.
+//! * `context` reads the state and submits commands. `error`, `view` and `pages` convert the results.
 //! * `add_invoice`, `settle_invoice`, `hints`, `offers`, `payments` and `events` are operations of several APIs.
 //! * `replicas`, `relay`, `old_node` and `proxies` call the other replicas, the front nodes and their proxies.
 //! * `alarm_history`, `cluster_events` and `lnd_state` are the data that the layers above keep in the context.
@@ -22,6 +22,7 @@ pub(super) mod left_nodes;
 pub(super) mod lnd_state;
 pub(super) mod offers;
 pub(super) mod old_node;
+pub(crate) mod pages;
 pub(super) mod payment_events;
 pub(super) mod payments;
 pub(super) mod proxies;

@@ -2,6 +2,7 @@
 
 use super::read;
 use super::refusal::RestError;
+use crate::handlers::InPieces;
 use axum::body::Body;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -76,6 +77,7 @@ pub(super) async fn make(
         })
     });
     let mut request = request(path, metadata, StreamBody::new(message));
+    request.extensions_mut().insert(InPieces);
     if let Some(connection) = extensions.get::<TlsConnectInfo<InboundConnectionInfo>>() {
         if let Some(address) = connection.get_ref().address {
             request.extensions_mut().insert(CallerAddress(address.ip().to_canonical()));

@@ -6,6 +6,8 @@
 
 use super::Rest;
 use super::call::{BODY_BYTES_MAX, BODY_TIMEOUT};
+use super::list::OneDocument;
+use super::refusal::RestError;
 use super::url;
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
@@ -18,6 +20,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use std::time::Duration;
 use tokio::time::{Instant, interval_at, timeout};
+use tonic::Code;
 
 /// The interval between pings. This value and the pong timeout are the same as in LND.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -25,6 +28,9 @@ const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The send timeout, after which a client that does not read is disconnected.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The size limit of a list, which must be in memory as one message.
+const LIST_BYTES_MAX: usize = 8 << 20;
 
 /// The payload of a ping. The client echoes it, so any text works.
 const PING: &str = "are you there?";
@@ -71,14 +77,14 @@ async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
     };
     let mut pings = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     let mut last_received = Instant::now();
-    let response = rest.answer_call(parts, body);
+    let response = async { in_whole_lines(rest.answer_call(parts, body).await).await };
     tokio::pin!(response);
     let mut answer: Option<Body> = None;
     loop {
         let outgoing = tokio::select! {
             // The guard prevents polling the future after it has completed.
             response = &mut response, if answer.is_none() => {
-                answer = Some(response.into_body());
+                answer = Some(response);
                 continue;
             }
             line = next_line(&mut answer), if answer.is_some() => match line {
@@ -113,6 +119,19 @@ async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
         Ok::<_, axum::Error>(())
     })
     .await;
+}
+
+/// Returns a body in which no line spans two frames.
+async fn in_whole_lines(response: Response<Body>) -> Body {
+    if response.extensions().get::<OneDocument>().is_none() {
+        return response.into_body();
+    }
+    let whole = axum::body::to_bytes(response.into_body(), LIST_BYTES_MAX).await;
+    whole.map(Body::from).unwrap_or_else(|_| {
+        let why =
+            format!("the page is larger than {} MiB: request it without WebSocket", LIST_BYTES_MAX >> 20);
+        RestError::new(Code::ResourceExhausted, why).into_response().into_body()
+    })
 }
 
 async fn first_message(socket: &mut WebSocket) -> Option<Bytes> {

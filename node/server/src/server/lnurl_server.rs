@@ -58,9 +58,10 @@ impl LnurlServer {
 
     pub(super) fn serve(&mut self, listener: Option<TcpListener>) -> io::Result<()> {
         let Some(listener) = listener else { return Ok(()) };
+        let address = listener.local_addr()?;
         let pages = lnurl::router(self.payees.clone(), Arc::clone(&self.issuer), Arc::clone(&self.clock));
         self.server = Some(HttpServer::start_as(("lnurl", WALLETS_MAX), listener, pages)?);
-        tracing::info!(address = %self.address, domain = self.payees.domain(), "serving Lightning addresses");
+        tracing::info!(%address, domain = self.payees.domain(), "serving Lightning addresses");
         Ok(())
     }
 

@@ -131,6 +131,25 @@ async fn aperture_lists_pages_of_100000_invoices() {
 }
 
 #[tokio::test]
+async fn a_page_of_several_pieces_is_one_json_document() {
+    let server = Server::start().await;
+    store_blank_invoices(&server, 700);
+    let request = http::Request::get("/v1/invoices?num_max_invoices=600&reversed=true");
+    let request = request.header(
+        "grpc-metadata-macaroon",
+        hex::encode(std::fs::read(&server.files.lnd_macaroons[0]).unwrap()),
+    );
+    let response =
+        server.channel().await.oneshot(request.body(tonic::body::Body::empty()).unwrap()).await.unwrap();
+    let text = soon(response.into_body().collect()).await.unwrap().to_bytes();
+    let page: serde_json::Value = serde_json::from_slice(&text).unwrap();
+    let indexes =
+        page["invoices"].as_array().unwrap().iter().map(|one| one["add_index"].as_str().unwrap().to_owned());
+    assert!(indexes.eq((101..=700).map(|index| index.to_string())));
+    assert_eq!([&page["first_index_offset"], &page["last_index_offset"]], ["101", "700"]);
+}
+
+#[tokio::test]
 async fn a_hold_invoice_is_found_by_its_payment_address() {
     let server = Server::start().await;
     let mut client = server.lnd_invoices().await;

@@ -34,6 +34,8 @@ pub struct Books {
     pub(crate) unpaid: UnpaidIndex,
     pub(crate) keep_finished_ms: Option<LogTimeMs>,
     pub(crate) pruning: PruningProgress,
+    /// The number of records at the end of the archive that retention would only move.
+    pub(crate) lasting_tail: u64,
     pub(crate) ledger: Ledger,
     pub(crate) disk_space: DiskSpace,
 }

@@ -155,6 +155,8 @@ rules! {
     event_types: 15,
     /// An application can take over the invoices that it created on a front node.
     takeovers: 15,
+    /// Retention moves records only to reach one that it can remove.
+    idle_retention: 15,
 }
 
 impl Default for Rules {

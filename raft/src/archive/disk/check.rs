@@ -3,11 +3,12 @@
 //! A record's checksum reveals damage when the record is read, but a lost index entry only makes a lookup return "not
 //! found". redb verifies its own page checksums only during a repair, which reads the whole file and blocks all other
 //! use. This check therefore looks up every record through each of its indexes. It runs at a throttled pace, after
-//! startup and then once a day.
+//! startup and then once a day. Its first round also fills the catalog.
 
 use super::error::StoreError;
 use super::writer::SharedArchiveState;
 use crate::archive::ArchiveUnreadable;
+use crate::archive::catalog::CatalogEntry;
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -52,6 +53,10 @@ impl SharedArchiveState {
         while let Some(from) = next {
             let started = Instant::now();
             let seen = self.with_store(|store| store.read()?.check(from..end, RECORDS))?;
+            if !self.checked.load(Ordering::Acquire) {
+                let mut queue = self.queue.lock();
+                seen.entries.iter().for_each(|entry| queue.catalog.insert(entry));
+            }
             (next, records) = (seen.next, records.saturating_add(seen.records));
             if !self.rest(started.elapsed().saturating_mul(PAUSE_FACTOR)) {
                 return Ok(None);
@@ -74,6 +79,7 @@ impl SharedArchiveState {
 
 pub(super) struct IntegrityCheckProgress {
     pub(super) records: u64,
+    pub(super) entries: Vec<CatalogEntry>,
     /// The record number at which to continue, if there may be more records.
     pub(super) next: Option<u64>,
 }

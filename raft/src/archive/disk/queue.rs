@@ -2,6 +2,7 @@ use super::filter::KeyFilter;
 use super::store::{HashDigest, InvoiceLookup, channel_of, digest_of};
 use crate::archive::RecordKeys;
 use crate::archive::bounds::ArchiveBounds;
+use crate::archive::catalog::{Catalog, CatalogEntry};
 use crate::archive::keys::OwnedKeys;
 use crate::archive::records::RecordMap;
 use crate::machine::books::disk_space::stored_bytes;
@@ -27,6 +28,7 @@ pub(super) struct WriteQueue {
     bytes: usize,
     pub(super) bounds: ArchiveBounds,
     pub(super) filter: KeyFilter,
+    pub(super) catalog: Catalog,
     base_changed: bool,
     /// The number of the first record in the file.
     pub(super) first: u64,
@@ -100,6 +102,7 @@ impl WriteQueue {
             self.filter.add_hash(&digest_of(&hash), record.number);
         }
         htlcs.iter().for_each(|htlc| self.filter.add_htlc(channel_of(htlc), htlc.htlc_id));
+        CatalogEntry::of(&record.record).inspect(|entry| self.catalog.insert(entry));
         self.bytes = self.bytes.saturating_add(record.bytes.len());
         self.order.push_back(Arc::clone(&record));
         self.waiting.insert(record);
@@ -129,7 +132,8 @@ impl WriteQueue {
         (self.first < self.forget_before && !waits).then_some(self.forget_before)
     }
 
-    pub(super) fn forgotten(&mut self, first: u64) {
+    pub(super) fn forgotten(&mut self, first: u64, gone: &[CatalogEntry]) {
+        gone.iter().for_each(|entry| self.catalog.remove(entry));
         self.first = first;
         self.filter.forget(first);
         self.count();

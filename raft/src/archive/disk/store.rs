@@ -4,6 +4,7 @@ mod reusable;
 use super::backend::{self, recorded_damage};
 use super::error::StoreError;
 use super::record::{self, StoredRecord};
+use crate::archive::catalog::CatalogEntry;
 use crate::archive::keys::OwnedKeys;
 use crate::archive::{InvoiceOrder, RecordKeys};
 use crate::machine::model::archive::NewRecord;
@@ -14,6 +15,7 @@ use redb::{
 };
 use reusable::ReusableSpace;
 use sha2::{Digest as _, Sha256};
+use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::ops::{Bound, RangeInclusive};
@@ -235,9 +237,14 @@ impl ArchiveDatabase {
         Ok(transaction.commit()?)
     }
 
-    /// Deletes up to `most` records before record `before`. Returns the number of the first remaining record.
-    pub(super) fn delete(&self, before: u64, most: usize) -> Result<Option<u64>, StoreError> {
-        let transaction = self.begin(false)?;
+    /// Deletes up to `most` records before record `before`. Returns the number of the first remaining record, and
+    /// the deleted records of which there is no later copy.
+    pub(super) fn delete(
+        &self,
+        before: u64,
+        most: usize,
+    ) -> Result<(Option<u64>, Vec<CatalogEntry>), StoreError> {
+        let (transaction, mut gone) = (self.begin(false)?, Vec::new());
         let first = {
             let mut tables = WriteTables::open(&transaction)?;
             let (mut to_delete, mut sizes) = (Vec::with_capacity(most), Vec::with_capacity(most));
@@ -248,17 +255,19 @@ impl ArchiveDatabase {
             }
             self.reusable.add(&transaction, sizes.into_iter())?;
             for stored in &to_delete {
-                tables.delete(stored)?;
+                if tables.delete(stored)? {
+                    gone.extend(CatalogEntry::of(&stored.record));
+                }
             }
             let first = tables.records.first()?;
             first.map(|(number, _)| number.value())
         };
         transaction.commit()?;
-        Ok(first)
+        Ok((first, gone))
     }
 
     pub(super) fn read(&self) -> Result<StoreReader, StoreError> {
-        Ok(StoreReader { transaction: self.database.begin_read()? })
+        Ok(StoreReader { transaction: self.database.begin_read()?, records: OnceCell::new() })
     }
 
     /// Begins a write transaction. A durable transaction also makes all earlier ones durable. It saves the allocator
@@ -328,8 +337,9 @@ impl<'txn> WriteTables<'txn> {
         })
     }
 
-    fn delete(&mut self, stored: &StoredRecord) -> Result<(), StoreError> {
-        let keys = RecordKeys::of(&stored.record);
+    /// Returns whether the record was the last one with its numbers.
+    fn delete(&mut self, stored: &StoredRecord) -> Result<bool, StoreError> {
+        let (keys, mut is_last) = (RecordKeys::of(&stored.record), true);
         let owned = OwnedKeys::of(&stored.record);
         for hash in keys.hash.iter().chain(&owned.hashes) {
             self.hashes.remove(&hash_key(&digest_of(hash), stored.number))?;
@@ -341,30 +351,40 @@ impl<'txn> WriteTables<'txn> {
             // A pruned payment has a later record, which has taken over its index entries.
             if self.numbers.get((tag(order), value))?.is_some_and(|found| found.value() == stored.number) {
                 self.numbers.remove((tag(order), value))?;
+            } else {
+                is_last = false;
             }
         }
         for (owner, order, value) in owned.numbers {
             let key = (owner.get(), tag(order), value);
             if self.owned.get(key)?.is_some_and(|found| found.value() == stored.number) {
                 self.owned.remove(key)?;
+            } else {
+                is_last = false;
             }
         }
         if let Some(first) = keys.first_event {
             self.events.remove(first)?;
         }
         self.records.remove(stored.number)?;
-        Ok(())
+        Ok(is_last)
     }
 }
 
 /// A read transaction: a consistent view of the file.
 pub(super) struct StoreReader {
     transaction: ReadTransaction,
+    /// Opening a table takes longer than reading a record.
+    records: OnceCell<ReadOnlyTable<u64, &'static [u8]>>,
 }
 
 impl StoreReader {
-    fn records(&self) -> Result<ReadOnlyTable<u64, &'static [u8]>, StoreError> {
-        Ok(self.transaction.open_table(RECORDS)?)
+    fn records(&self) -> Result<&ReadOnlyTable<u64, &'static [u8]>, StoreError> {
+        if let Some(table) = self.records.get() {
+            return Ok(table);
+        }
+        let table = self.transaction.open_table(RECORDS)?;
+        Ok(self.records.get_or_init(|| table))
     }
 
     pub(super) fn base(&self) -> Result<(u64, [u8; 32]), StoreError> {

@@ -248,8 +248,8 @@ impl SharedArchiveState {
 
     fn delete(&self, before: u64) -> Result<(), ArchiveUnreadable> {
         fault::point("archive.delete");
-        let first = self.with_store(|store| store.delete(before, DELETE_MAX))?;
-        self.queue.lock().forgotten(first.unwrap_or(before));
+        let (first, gone) = self.with_store(|store| store.delete(before, DELETE_MAX))?;
+        self.queue.lock().forgotten(first.unwrap_or(before), &gone);
         Ok(())
     }
 

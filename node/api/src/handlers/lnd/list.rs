@@ -3,129 +3,75 @@
 
 use super::error::LndError;
 use super::view;
+use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue};
-use http_body::Frame;
-use http_body_util::StreamBody;
+use crate::handlers::shared::pages::{ListLimits, PageWriter, indexes_in};
 use mux_proto::lnrpc;
-use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
+use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage, Selection};
 use mux_raft::machine::model::InvoiceState;
-use prost::Message as _;
-use tonic::body::Body;
-use tonic::{Response, Status};
+use mux_raft::types::LogTimeMs;
+use std::ops::Range;
 
-/// The page size if the request has none.
-const COUNT_DEFAULT: u64 = 100;
+/// The maximum is Aperture's page size.
+const LIMITS: ListLimits = ListLimits { name: "invoices", default: 100, most: 100_000 };
 
-/// Maximum number of invoices in one response, which is Aperture's page size. A larger result is rejected instead of
-/// truncated, because clients treat a short page as the last page.
-const COUNT_MAX: usize = 100_000;
+/// The fewest records in one read of a filtered list, because some do not match.
+pub(super) const FILTERED_READ_MIN: usize = 64;
 
-/// Maximum size of one response, which is LND's limit for a message. Payers influence it through custom records.
-const BYTES_MAX: usize = 200 << 20;
+/// The states that LND's API can show as neither SETTLED nor CANCELED.
+const PENDING: [InvoiceState; 4] =
+    [InvoiceState::Open, InvoiceState::Accepted, InvoiceState::Settling, InvoiceState::Partial];
 
-/// Number of invoices to read from storage at a time.
-const BATCH: usize = 1_000;
-
-/// An encoded `ListInvoiceResponse`, in one piece per batch. Protobuf merges concatenated messages. A large page takes
-/// much less memory in this form than as one message and its encoding.
-#[derive(Clone)]
-pub(super) struct EncodedPage(Vec<Bytes>);
-
-impl EncodedPage {
-    /// Returns an empty response, whose body [`send_attached_page`] replaces with this page. tonic would copy the page.
-    pub(super) fn attached(self) -> Response<lnrpc::ListInvoiceResponse> {
-        let mut response = Response::new(lnrpc::ListInvoiceResponse::default());
-        response.extensions_mut().insert(self);
-        response
+/// Returns the log time that holds all records between two of LND's dates, which are inclusive, in seconds, or 0 for none.
+pub(super) fn created_between(context: &Context, start: u64, end: u64) -> Result<Range<LogTimeMs>, LndError> {
+    if start != 0 && end != 0 && start >= end {
+        return Err(LndError::Refused(format!("start date({start}) must be before end date({end})")));
     }
-}
-
-pub(super) fn send_attached_page(mut response: http::Response<Body>) -> http::Response<Body> {
-    let Some(EncodedPage(pieces)) = response.extensions_mut().remove() else { return response };
-    let Ok(length) = u32::try_from(pieces.iter().map(Bytes::len).sum::<usize>()) else {
-        return Status::resource_exhausted("the page is too large: request fewer invoices").into_http();
-    };
-    // A gRPC message starts with the compression flag and its length.
-    let header = Bytes::from([&[0], length.to_be_bytes().as_slice()].concat());
-    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-    let frames = std::iter::once(header).chain(pieces).map(Frame::data).chain([Frame::trailers(trailers)]);
-    response.map(|_| Body::new(StreamBody::new(futures::stream::iter(frames.map(Ok::<_, !>)))))
+    let end_ms = if end == 0 { u64::MAX } else { end.saturating_add(1).saturating_mul(1_000) };
+    Ok(context.calendar().span(&(start.saturating_mul(1_000)..end_ms)))
 }
 
 pub(super) async fn list_invoices(
     context: &Context,
     request: &lnrpc::ListInvoiceRequest,
-) -> Result<EncodedPage, Status> {
-    let (start, end) = (request.creation_date_start, request.creation_date_end);
-    if start != 0 && end != 0 && start >= end {
-        return Err(LndError::Refused(format!("start date({start}) must be before end date({end})")).into());
-    }
+) -> RpcResult<lnrpc::ListInvoiceResponse> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let count = if request.num_max_invoices == 0 { COUNT_DEFAULT } else { request.num_max_invoices };
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let (mut pieces, mut add_indexes) = (Vec::new(), Vec::new());
-    let mut next = first_page(request, count);
-    while let Some(page) = next.filter(|_| add_indexes.len() < count) {
-        let mut found = context.look_up(move |cell| cell.list_invoices(page)).await?;
-        next = found.last().and_then(|last| page_after(page, last.invoice.add_index));
+    let created = created_between(context, request.creation_date_start, request.creation_date_end)?;
+    let selection = Selection::invoices(if request.pending_only { &PENDING } else { &[] }, created);
+    let counts = context.read(|state| state.invoice_counts());
+    let listed = counts.iter().filter(|(state, _)| !request.pending_only || PENDING.contains(state));
+    let mut page = InvoicePage::following(InvoiceOrder::Added, request.index_offset, request.reversed, 0);
+    let [newest, ..] = context.read_cluster(|state| state.receiving.last_numbers());
+    let is_dated = request.creation_date_start != 0 || request.creation_date_end != 0;
+    let existing =
+        if is_dated { 0 } else { indexes_in(page, newest).min(listed.map(|(_, count)| count).sum()) };
+    let mut writer = PageWriter::new(context, LIMITS, request.num_max_invoices, existing);
+    while let Some(room) = writer.room() {
+        page.limit = if selection.is_some() { room.max(FILTERED_READ_MIN) } else { room };
+        let selection = selection.clone();
+        let mut found = context.look_up(move |cell| cell.select_invoices(page, selection.as_ref())).await?;
+        let Some(last) = found.last() else { break };
+        page = page.after(last.invoice.add_index);
         found.retain(|found| is_wanted(context, request, found));
-        found.truncate(count - add_indexes.len());
-        add_indexes.extend(found.iter().map(|found| found.invoice.add_index));
-        if add_indexes.len() > COUNT_MAX {
-            let why =
-                format!("there are more than {COUNT_MAX} invoices: request at most {COUNT_MAX} per call");
-            return Err(ApiError::TooMany(why).into());
-        }
+        found.truncate(room);
         found.sort_by_key(|found| found.invoice.add_index);
-        let mut invoices = Vec::new();
-        for one in view::with_parts(context, found).await? {
+        let indexes = Vec::from_iter(found.iter().map(|found| found.invoice.add_index));
+        let (all, mut invoices) = (view::with_parts(context, found).await?, Vec::new());
+        let turn = context.page_turn.lock().await;
+        for one in all {
             view::yield_if_signed(&one).await;
             invoices.push(view::invoice(context, &one));
         }
-        pieces.push(lnrpc::ListInvoiceResponse { invoices, ..Default::default() }.encode_to_vec());
-        if pieces.iter().map(Vec::len).sum::<usize>() > BYTES_MAX {
-            let why = format!("the page is larger than {} MiB: request fewer invoices", BYTES_MAX >> 20);
-            return Err(ApiError::TooMany(why).into());
-        }
+        tokio::task::yield_now().await;
+        drop(turn);
+        writer.push(&lnrpc::ListInvoiceResponse { invoices, ..Default::default() }, &indexes).await?;
     }
-    if request.reversed {
-        pieces.reverse();
-    }
-    let offsets = lnrpc::ListInvoiceResponse {
-        first_index_offset: add_indexes.iter().min().copied().unwrap_or(0),
-        last_index_offset: add_indexes.iter().max().copied().unwrap_or(0),
+    Ok(writer.finish(request.reversed, |first_index_offset, last_index_offset| lnrpc::ListInvoiceResponse {
+        first_index_offset,
+        last_index_offset,
         invoices: Vec::new(),
-    };
-    pieces.push(offsets.encode_to_vec());
-    // Clients treat many empty HTTP/2 frames as an attack.
-    Ok(EncodedPage(pieces.into_iter().filter(|piece| !piece.is_empty()).map(Bytes::from).collect()))
-}
-
-fn first_page(request: &lnrpc::ListInvoiceRequest, count: usize) -> Option<InvoicePage> {
-    let (first, last) = match (request.reversed, request.index_offset) {
-        (false, offset) => (offset.checked_add(1)?, u64::MAX),
-        (true, 0) => (1, u64::MAX),
-        (true, offset) => (1, offset - 1),
-    };
-    let newest_first = request.reversed;
-    let takes_all =
-        !request.pending_only && request.creation_date_start == 0 && request.creation_date_end == 0;
-    let limit = if takes_all { count.min(BATCH) } else { BATCH };
-    let page = InvoicePage { order: InvoiceOrder::Added, first, last, newest_first, limit };
-    (first <= last).then_some(page)
-}
-
-/// Returns the page that follows the invoice with this `add_index`.
-fn page_after(page: InvoicePage, add_index: u64) -> Option<InvoicePage> {
-    let next = if page.newest_first {
-        InvoicePage { last: add_index.checked_sub(1)?, ..page }
-    } else {
-        InvoicePage { first: add_index.checked_add(1)?, ..page }
-    };
-    (next.first <= next.last).then_some(next)
+    }))
 }
 
 fn is_wanted(context: &Context, request: &lnrpc::ListInvoiceRequest, found: &FoundInvoice) -> bool {

@@ -7,7 +7,7 @@ use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
 use mux_proto::invoicesrpc::lookup_invoice_msg::InvoiceRef;
 use mux_proto::{invoicesrpc, lnrpc};
-use mux_raft::archive::{InvoiceOrder, InvoicePage};
+use mux_raft::archive::{InvoiceOrder, InvoicePage, Selection};
 use mux_raft::types::{PaymentHash, PaymentSecret};
 use muxd_lightning::invoice::EXPIRY_S_MAX;
 use tokio::time::Instant;
@@ -80,8 +80,8 @@ async fn find(context: &Context, hash: PaymentHash, deadline: Instant) -> Result
     Box::pin(taken_over::find(context, hash)).await?.ok_or(LndError::NotFound)
 }
 
-/// Finds the hash of an invoice whose preimage the cluster did not derive. There is no index by payment address, so
-/// this reads the invoices, newest first, back to the earliest time at which that invoice can have been created.
+/// Finds the hash of an invoice whose preimage the cluster did not derive. Until the archive's catalog is loaded, this reads
+/// the invoices, newest first, back to the earliest time at which that invoice can have been created.
 async fn search(
     context: &Context,
     secret: PaymentSecret,
@@ -90,20 +90,15 @@ async fn search(
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let terms = context.keys.secrets().unverified_terms(&secret).ok_or(LndError::NotFound)?;
     let earliest_ms = terms.expires_at_ms.saturating_sub((EXPIRY_S_MAX + 60) * 1_000);
-    let mut page = InvoicePage {
-        order: InvoiceOrder::Added,
-        first: 1,
-        last: u64::MAX,
-        newest_first: true,
-        limit: SEARCH_BATCH,
-    };
+    let mut page = InvoicePage::following(InvoiceOrder::Added, 0, true, SEARCH_BATCH);
     while Instant::now() < deadline {
-        let found = context.look_up(move |cell| cell.list_invoices(page)).await?;
+        let selection = Selection::Address(secret.clone());
+        let found = context.look_up(move |cell| cell.select_invoices(page, Some(&selection))).await?;
         if let Some(found) = found.iter().find(|found| found.invoice.secret == secret) {
             return Ok(found.invoice.hash);
         }
         let oldest = found.last().filter(|found| found.invoice.created_at_ms >= earliest_ms);
-        page.last = oldest.ok_or(LndError::NotFound)?.invoice.add_index.saturating_sub(1);
+        page = page.after(oldest.ok_or(LndError::NotFound)?.invoice.add_index);
     }
     let why =
         "the search by payment address timed out: look the invoice up by its hash, or set a later deadline";

@@ -23,18 +23,14 @@ use mux_proto::{invoicesrpc, lnrpc, routerrpc, signrpc, verrpc, walletrpc};
 use muxd_access::macaroon::calls;
 use std::sync::Arc;
 use tonic::codegen::BoxStream;
-use tonic::service::{LayerExt as _, Routes};
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
-use tower::util::MapResponseLayer;
 
 /// Adds all of LND's services that a replica serves.
 pub(crate) fn add_lnd_services(routes: Routes, context: &Arc<Context>) -> Routes {
     let services = LndServices(Arc::clone(context));
     routes
-        .add_service(
-            MapResponseLayer::new(list::send_attached_page)
-                .named_layer(LightningServer::new(services.clone())),
-        )
+        .add_service(LightningServer::new(services.clone()))
         .add_service(WalletKitServer::new(services.clone()))
         .add_service(SignerServer::new(services.clone()))
         .add_service(RouterServer::new(services.clone()))
@@ -106,7 +102,7 @@ service! { Lightning, |context, request|
     fn check_macaroon_permissions(lnrpc::CheckMacPermRequest) -> lnrpc::CheckMacPermResponse =
         macaroons::check_macaroon_permissions(context, request).await;
     fn list_invoices(lnrpc::ListInvoiceRequest) -> lnrpc::ListInvoiceResponse =
-        Ok(list::list_invoices(context, request.get_ref()).await?.attached());
+        list::list_invoices(context, request.get_ref()).await;
     fn list_channels(lnrpc::ListChannelsRequest) -> lnrpc::ListChannelsResponse =
         channels::list_channels(context, request.into_inner()).await;
     fn pending_channels(lnrpc::PendingChannelsRequest) -> lnrpc::PendingChannelsResponse =
@@ -139,7 +135,7 @@ service! { Lightning, |context, request|
     fn verify_message(lnrpc::VerifyMessageRequest) -> lnrpc::VerifyMessageResponse =
         signatures::verify_message(context, request.into_inner()).await;
     fn list_payments(lnrpc::ListPaymentsRequest) -> lnrpc::ListPaymentsResponse =
-        once(context, request, payments::list::list_payments).await;
+        Box::pin(payments::list::list_payments(context, request)).await;
     fn send_payment(Streaming<lnrpc::SendRequest>) -> BoxStream<lnrpc::SendResponse> =
         boxed(each(context, request, legacy::send_payment_sync));
     fn send_payment_sync(lnrpc::SendRequest) -> lnrpc::SendResponse =

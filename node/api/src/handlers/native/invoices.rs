@@ -6,7 +6,7 @@ use crate::handlers::shared::error::ApiError;
 use crate::handlers::shared::identifiers::payment_hash;
 use crate::handlers::shared::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
-use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage, ScopedCell};
+use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage, ScopedCell, Selection};
 use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::Scope;
@@ -15,7 +15,7 @@ use tonic::Response;
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
 
-/// Minimum number of invoices to read from storage at a time.
+/// Minimum number of invoices to read from storage at a time for a filtered list.
 const SCAN_BATCH_MIN: usize = 250;
 
 /// Maximum number of batches that one list call reads while it filters invoices. At the limit, the call
@@ -123,8 +123,9 @@ impl InvoiceScan {
         if !self.wanted.is_empty() && !self.wanted.iter().any(|state| counts.contains_key(state)) {
             return Ok((page, None));
         }
+        let selection = Selection::invoices(&self.wanted, self.filter.span());
         for _ in 0..SCAN_BATCHES_MAX {
-            let batch = cell.list_invoices(self.batch_after(last.index))?;
+            let batch = cell.select_invoices(self.batch_after(last.index), selection.as_ref())?;
             let is_past = |found: &FoundInvoice| self.filter.is_past(self.cursor_at(&found.invoice).time_ms);
             if batch.is_empty() || (self.newest_first && batch.iter().all(is_past)) {
                 return Ok((page, None));
@@ -140,8 +141,9 @@ impl InvoiceScan {
                 }
             }
             if page.len() == self.limit {
+                let next = InvoicePage { limit: 1, ..self.batch_after(last.index) };
                 let more =
-                    batch.next().is_some() || !cell.list_invoices(self.batch_after(last.index))?.is_empty();
+                    batch.next().is_some() || !cell.select_invoices(next, selection.as_ref())?.is_empty();
                 return Ok((page, more.then_some(last)));
             }
         }
@@ -167,9 +169,8 @@ impl InvoiceScan {
         let range = self.batch_after(self.after);
         let mut matching: Vec<_> = cell.read(|state| {
             let invoices = state.accepted_sets().chain(state.invoices_decided(0..=u64::MAX));
-            let invoices = invoices.filter(|invoice| {
-                (range.first..=range.last).contains(&invoice.add_index) && self.includes(invoice)
-            });
+            let invoices =
+                invoices.filter(|invoice| range.contains(invoice.add_index) && self.includes(invoice));
             invoices.map(|invoice| (self.cursor_at(invoice), invoice.hash)).collect()
         });
         matching.sort_unstable_by_key(|(at, _)| at.index);
@@ -184,9 +185,7 @@ impl InvoiceScan {
     /// Returns the page of these invoices, which are in no order.
     fn page_of(&self, mut all: Vec<FoundInvoice>) -> (Vec<FoundInvoice>, Option<Cursor>) {
         let range = self.batch_after(self.after);
-        all.retain(|one| {
-            (range.first..=range.last).contains(&one.invoice.add_index) && self.includes(&one.invoice)
-        });
+        all.retain(|one| range.contains(one.invoice.add_index) && self.includes(&one.invoice));
         all.sort_unstable_by_key(|one| one.invoice.add_index);
         if self.newest_first {
             all.reverse();
@@ -197,18 +196,10 @@ impl InvoiceScan {
     }
 
     fn batch_after(&self, last: u64) -> InvoicePage {
-        let (first, last) = match (self.newest_first, last) {
-            (true, 0) => (1, u64::MAX),
-            (true, last) => (1, last.saturating_sub(1)),
-            (false, last) => (last.saturating_add(1), u64::MAX),
-        };
-        InvoicePage {
-            order: self.order,
-            first,
-            last,
-            newest_first: self.newest_first,
-            limit: self.limit.max(SCAN_BATCH_MIN),
-        }
+        let is_filtered =
+            self.filter.is_search() || self.filter.span() != (0..u64::MAX) || !self.wanted.is_empty();
+        let limit = if is_filtered { self.limit.max(SCAN_BATCH_MIN) } else { self.limit };
+        InvoicePage::following(self.order, last, self.newest_first, limit)
     }
 }
 

@@ -76,6 +76,9 @@ pub(crate) const FETCHES_MAX: usize = 16;
 /// A callback that returns the status of this replica's links. The list is empty while there are no links.
 pub type LinkView = Arc<dyn Fn() -> Vec<LinkStatus> + Send + Sync>;
 
+/// For each payment index, a channel that is closed when that payment has ended.
+pub(crate) type PaymentWaiters = parking_lot::Mutex<BTreeMap<u64, watch::Sender<()>>>;
+
 /// The API's configuration.
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
@@ -145,6 +148,13 @@ pub struct SharedContext {
     /// Unset if only the API runs.
     pub(crate) offers: OnceLock<Arc<OfferMessenger>>,
     pub(crate) all_fetches: Semaphore,
+    /// The bytes that large pages may still take.
+    pub(crate) page_budget: Arc<Semaphore>,
+    /// Held while a piece of a page of invoices is converted. With many such tasks ready, the runtime would not poll Raft's
+    /// sockets and timers for a second.
+    pub(crate) page_turn: Mutex<()>,
+    /// The calls that wait for the end of a payment. The first one creates this.
+    pub(crate) payment_waiters: OnceLock<Arc<PaymentWaiters>>,
     /// The state of the calls that the LND-compatible API passes on to the front nodes.
     pub(crate) relay: Relay,
     pub(crate) copy_checks: Arc<CopyChecks>,
@@ -268,6 +278,9 @@ impl Context {
             webhook_failures: OnceLock::new(),
             offers: OnceLock::new(),
             all_fetches: Semaphore::new(4 * FETCHES_MAX),
+            page_budget: Arc::new(Semaphore::new(super::pages::BUDGET_BYTES)),
+            page_turn: Mutex::default(),
+            payment_waiters: OnceLock::new(),
             relay: Relay::default(),
             copy_checks: Arc::default(),
             outages: OnceLock::new(),

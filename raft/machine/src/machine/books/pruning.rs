@@ -6,6 +6,7 @@
 //!   behind it. Each record moves at most once per retention period.
 //! * A pruned outgoing payment that succeeded is appended again, without its details.
 //! * A page of the ledger is never pruned. It moves like an invoice that must stay.
+//! * From feature level 15 on, nothing moves unless a record behind it can be removed, so an idle cluster writes nothing.
 
 use super::{ArchiveHandler, Books};
 use crate::machine::cluster::NodeView;
@@ -87,7 +88,7 @@ impl ArchiveHandler<'_> {
         // An unreadable record must leave the state unchanged, so nothing changes until all have been read.
         let (mut tip, mut progress) = (self.books.archive, self.books.pruning);
         let mut taken = Vec::<(ArchiveRecord, bool, Disposal)>::new();
-        while tip.first < tip.next {
+        while tip.first < tip.next.saturating_sub(self.books.lasting_tail) {
             let (record, hash_after) = archive.record(tip.first)?;
             let follows_moved = taken.last().is_some_and(|(_, _, disposal)| *disposal == Disposal::Move);
             let disposal = match self.disposal(&record, keep_ms) {
@@ -235,6 +236,19 @@ impl ArchiveHandler<'_> {
 }
 
 impl Books {
+    /// Notes a record that is being appended.
+    pub(crate) fn count_lasting(&mut self, pending: &PendingRecord) {
+        let is_lasting = match &pending.record {
+            ArchiveRecord::Ledger(_) => true,
+            // Only a paid hash is appended again.
+            ArchiveRecord::Payment(_) => pending.had_extension.is_some(),
+            // Its final record will follow.
+            ArchiveRecord::Invoice(archived) => archived.invoice.state == InvoiceState::Open,
+            _ => false,
+        };
+        self.lasting_tail = if is_lasting { self.lasting_tail.saturating_add(1) } else { 0 };
+    }
+
     /// Returns whether an unknown invoice from a receipt may be unknown only because retention has removed it.
     #[must_use]
     pub fn may_have_pruned(&self, invoice: &Invoice) -> bool {

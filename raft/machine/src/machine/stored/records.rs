@@ -250,6 +250,9 @@ impl NewRecord {
 impl State {
     /// Encodes and numbers the records that an entry has appended to the archive.
     pub(crate) fn seal(&mut self, pending: Vec<PendingRecord>) -> Vec<NewRecord> {
+        if self.rules.idle_retention {
+            pending.iter().for_each(|record| self.books.count_lasting(record));
+        }
         let tip = &mut self.books.archive;
         Vec::from_iter(pending.into_iter().map(|PendingRecord { record, had_extension }| {
             let (number, bytes) = (tip.next, record.encode(had_extension.unwrap_or(self.rules.extensions)));

@@ -107,6 +107,7 @@ const TAGS: Tags<State> = &[
     // A restore sets this at any feature level, so an older version may skip it.
     (101, fields!(restore.may_lack_keys)),
     (104, fields!(applications.takeovers)),
+    (106, fields!(books.lasting_tail)),
 ];
 
 /// The reason why a snapshot cannot be decoded.

@@ -6,6 +6,7 @@ use super::{
     digest_of, hash_key, key_of, owned_table, tag,
 };
 use crate::archive::RecordKeys;
+use crate::archive::catalog::CatalogEntry;
 use crate::archive::keys::OwnedKeys;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable as _};
 use std::ops::Range;
@@ -17,7 +18,7 @@ impl StoreReader {
         wanted: Range<u64>,
         most: usize,
     ) -> Result<IntegrityCheckProgress, StoreError> {
-        let nothing = IntegrityCheckProgress { records: 0, next: None };
+        let nothing = IntegrityCheckProgress { records: 0, entries: Vec::new(), next: None };
         // Records before `base` may be missing, because the archive resumed there after a gap.
         let ((base, _), Some(first)) = (self.base()?, self.first()?) else { return Ok(nothing) };
         let (records, indexes) = (self.records()?, IndexTables::open(&self.transaction)?);
@@ -32,7 +33,9 @@ impl StoreReader {
             if expected.max(base) < number {
                 return Err(StoreError::Damaged(format!("record {} is missing", expected.max(base))));
             }
-            indexes.check(&StoredRecord::decode(number, value.value())?)?;
+            let stored = StoredRecord::decode(number, value.value())?;
+            indexes.check(&stored)?;
+            seen.entries.extend(CatalogEntry::of(&stored.record));
             // Check that a point lookup finds the record too, not only the range scan.
             if records.get(number)?.is_none() {
                 return Err(lost(number, "its number"));

@@ -2,93 +2,90 @@
 
 use super::Call;
 use super::track::{permission_denied, require_complete};
+use crate::handlers::lnd::list::{FILTERED_READ_MIN, created_between};
+use crate::handlers::shared::RpcResult;
+use crate::handlers::shared::context::Context;
+use crate::handlers::shared::pages::{ListLimits, PageWriter, indexes_in};
 use mux_proto::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
-use mux_raft::archive::ScopedCell;
-use mux_raft::machine::ArchiveUnreadable;
+use mux_raft::archive::{InvoiceOrder, InvoicePage, RecordState, ScopedCell, Selection};
 use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::Scope;
 use muxd_replica::sending::payment_for;
 use muxd_replica::sending::records::lnd_payment;
-use tonic::Status;
+use std::sync::Arc;
+use tonic::Request;
 
-/// LND's default for `max_payments`.
-const PAGE_DEFAULT: usize = 100;
-
-/// The most payments in one response.
-const PAGE_MAX: usize = 50_000;
-
-/// The number of events that one archive read returns.
-const BATCH: usize = 512;
+const LIMITS: ListLimits = ListLimits { name: "payments", default: 100, most: 50_000 };
 
 pub(in crate::handlers::lnd) async fn list_payments(
-    call: Call,
-    request: ListPaymentsRequest,
-) -> Result<ListPaymentsResponse, Status> {
-    let ListPaymentsRequest { creation_date_start: start, creation_date_end: end, .. } = request;
-    if start != 0 && end != 0 && start >= end {
-        return Err(Status::unknown(format!("start date({start}) must be before end date({end})")));
-    }
+    context: &Arc<Context>,
+    request: Request<ListPaymentsRequest>,
+) -> RpcResult<ListPaymentsResponse> {
+    let (call, request, scope) = (Call::of(context, &request), request.into_inner(), context.scope());
     require_complete(&call).await?;
+    let created = created_between(context, request.creation_date_start, request.creation_date_end)?;
     let (totals, in_flight) =
-        call.context.read(|state| (state.sending_totals(), state.payments_in_flight().count()));
+        context.read(|state| (state.sending_totals(), state.payments_in_flight().count()));
     let total = (totals.succeeded + totals.failed + in_flight as u64).saturating_sub(totals.replaced);
     if total > 0 && !call.caller.may_read {
         return Err(permission_denied());
     }
-    let scope = call.context.scope();
-    let mut payments = call.context.look_up(move |cell| page(cell, scope, &request)).await?;
-    if payments.len() > PAGE_MAX {
-        return Err(Status::resource_exhausted(format!("more than {PAGE_MAX} payments: lower max_payments")));
+    let states =
+        [RecordState::Paid].into_iter().chain(request.include_incomplete.then_some(RecordState::Failed));
+    let selection = Selection::States(states.collect(), created);
+    let mut page = InvoicePage::following(InvoiceOrder::Payments, request.index_offset, request.reversed, 0);
+    let is_dated = request.creation_date_start != 0 || request.creation_date_end != 0;
+    let existing =
+        if is_dated { 0 } else { indexes_in(page, context.read_cluster(State::payment_sequence)).min(total) };
+    let mut writer = PageWriter::new(context, LIMITS, request.max_payments, existing);
+    while let Some(room) = writer.room() {
+        let selection = selection.clone();
+        let read = context.look_up(move |cell| read_piece(cell, scope, &request, &selection, page, room));
+        let Some((mut payments, reached)) = read.await? else { break };
+        page = page.after(reached);
+        context.sender.add_htlcs(&mut payments);
+        if request.omit_hops {
+            let htlcs = payments.iter_mut().flat_map(|payment| &mut payment.htlcs);
+            htlcs.filter_map(|htlc| htlc.route.as_mut()).for_each(|route| route.hops.clear());
+        }
+        let indexes = Vec::from_iter(payments.iter().map(|payment| payment.payment_index));
+        writer.push(&ListPaymentsResponse { payments, ..Default::default() }, &indexes).await?;
     }
-    call.context.sender.add_htlcs(&mut payments);
-    if request.omit_hops {
-        let htlcs = payments.iter_mut().flat_map(|payment| &mut payment.htlcs);
-        htlcs.filter_map(|htlc| htlc.route.as_mut()).for_each(|route| route.hops.clear());
-    }
-    Ok(ListPaymentsResponse {
-        first_index_offset: payments.first().map_or(0, |payment| payment.payment_index),
-        last_index_offset: payments.last().map_or(0, |payment| payment.payment_index),
+    Ok(writer.finish(request.reversed, |first_index_offset, last_index_offset| ListPaymentsResponse {
+        first_index_offset,
+        last_index_offset,
         total_num_payments: if request.count_total_payments { total } else { 0 },
-        payments,
-    })
+        payments: Vec::new(),
+    }))
 }
 
-/// Returns the requested payments in ascending order, but at most one more than [`PAGE_MAX`].
-fn page(
+/// Returns up to `room` of the requested payments in ascending order, and the index after which to continue.
+fn read_piece(
     cell: ScopedCell<'_>,
     scope: Scope,
     request: &ListPaymentsRequest,
-) -> Result<Vec<Payment>, ArchiveUnreadable> {
-    let wanted = match request.max_payments {
-        0 => PAGE_DEFAULT,
-        count => usize::try_from(count).unwrap_or(usize::MAX).min(PAGE_MAX + 1),
-    };
-    let (mut first, mut last) = match (request.reversed, request.index_offset) {
-        (true, 0) => (1, u64::MAX),
-        (true, offset) => (1, offset - 1),
-        (false, offset) => (offset.saturating_add(1), u64::MAX),
-    };
-    let (mut payments, calendar) =
-        (Vec::new(), cell.unscoped().read(|state| state.cluster.calendar().clone()));
-    while payments.len() < wanted {
-        let events = cell.payment_events(first..=last, request.reversed, BATCH)?;
-        let Some((reached, _)) = events.last() else { break };
-        if request.reversed {
-            last = reached - 1
-        } else {
-            first = reached + 1
+    selection: &Selection,
+    page: InvoicePage,
+    room: usize,
+) -> Result<Option<(Vec<Payment>, u64)>, ArchiveUnreadable> {
+    let found =
+        cell.select_payments(InvoicePage { limit: room.max(FILTERED_READ_MIN), ..page }, selection)?;
+    let calendar = cell.unscoped().read(|state| state.cluster.calendar().clone());
+    let (mut payments, mut reached) = (Vec::new(), None);
+    for payment in found.iter().map(|payment| calendar.dated_payment(payment)) {
+        reached = Some(payment.index);
+        if is_listed(cell, request, &payment)? {
+            payments.push(lnd_payment(&payment_for(&payment, scope)));
         }
-        for (sequence, payment) in events {
-            let payment = calendar.dated_payment(&payment);
-            if sequence == payment.index && payments.len() < wanted && is_listed(cell, request, &payment)? {
-                payments.push(lnd_payment(&payment_for(&payment, scope)));
-            }
+        if payments.len() == room {
+            break;
         }
     }
     if request.reversed {
         payments.reverse();
     }
-    Ok(payments)
+    Ok(reached.map(|reached| (payments, reached)))
 }
 
 fn is_listed(

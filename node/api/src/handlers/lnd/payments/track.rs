@@ -80,7 +80,7 @@ pub(in crate::handlers::lnd) async fn track_payment(
         Some(payment) => {
             // An adopted payment has no preimage, but the application's former node does.
             if payment.success().is_some_and(|paid| paid.is_foreign)
-                && let Ok(Some(found)) = earlier::payout(&call.context, hash).await
+                && let Ok(Some(found)) = earlier::payout(&call.context, hash, START_WITHIN / 6).await
                 && found.0.status() == PaymentStatus::Succeeded
             {
                 Some(node_updates(&call.context, found, true, only_final))
@@ -109,7 +109,7 @@ async fn confirm_unpaid(
     hash: PaymentHash,
     only_final: bool,
 ) -> Result<Option<Updates<Payment>>, Status> {
-    let earlier = earlier::payout(&call.context, hash).await?;
+    let earlier = earlier::payout(&call.context, hash, START_WITHIN).await?;
     let is_live = earlier.as_ref().is_some_and(|(payment, _)| payment.status() != PaymentStatus::Failed);
     let later = if is_live { None } else { later_payment(call, hash, only_final).await? };
     Ok(later.or_else(|| earlier.map(|found| node_updates(&call.context, found, true, only_final))))

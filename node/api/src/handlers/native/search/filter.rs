@@ -49,9 +49,14 @@ impl Filter {
         self.text.is_some() || self.amount_msat != 0
     }
 
+    /// Returns the range of log time that holds the period.
+    pub(in crate::handlers) fn span(&self) -> Range<LogTimeMs> {
+        self.calendar.span(&self.period)
+    }
+
     /// Returns the log time from which all records are after the period, if the period has an end.
     pub(in crate::handlers) fn end_ms(&self) -> Option<LogTimeMs> {
-        (self.period.end != u64::MAX).then(|| self.calendar.span(&self.period).end)
+        (self.period.end != u64::MAX).then(|| self.span().end)
     }
 
     /// Returns whether this log time and all earlier ones are before the period. A date is never after its log time.
@@ -137,8 +142,12 @@ impl SearchText {
     }
 
     fn matches(&self, id: &[u8], text: &str) -> bool {
-        text.to_lowercase().contains(&self.0)
-            || (self.0.len() >= HASH_DIGITS_MIN && hex::encode(id).starts_with(&self.0))
+        text.to_lowercase().contains(&self.0) || (self.0.len() >= HASH_DIGITS_MIN && self.starts_id(id))
+    }
+
+    fn starts_id(&self, id: &[u8]) -> bool {
+        let mut digits = id.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(u32::from);
+        self.0.chars().all(|digit| digit.to_digit(16).is_some_and(|digit| digits.next() == Some(digit)))
     }
 }
 

@@ -43,9 +43,8 @@ fn uri_parameters(text: &str) -> Vec<String> {
 pub(super) fn given_amount(request: &PayRequest) -> Result<Msat, ApiError> {
     let parameters = uri_parameters(&request.destination);
     match parameters.iter().find_map(|one| one.strip_prefix("amount=")) {
-        Some(btc) if request.amount_msat == 0 => {
-            parse_amount(&format!("{btc}btc")).map_err(|_| invalid("the URI's amount is not a number of bitcoins"))
-        }
+        Some(btc) if request.amount_msat == 0 => parse_amount(&format!("{btc}btc"))
+            .map_err(|_| invalid("the URI's amount is not a number of bitcoins")),
         _ => Ok(Msat(request.amount_msat)),
     }
 }
@@ -189,7 +188,8 @@ mod tests {
     #[test]
     fn the_amount_of_a_uri_counts_unless_the_request_has_one() {
         let given = |destination: &str, amount_msat| {
-            given_amount(&PayRequest { destination: destination.into(), amount_msat, ..Default::default() }).ok()
+            given_amount(&PayRequest { destination: destination.into(), amount_msat, ..Default::default() })
+                .ok()
         };
         let uri = "BITCOIN:?AMOUNT=0.001&lightning=lnbc1";
         assert_eq!([given(uri, 0), given(uri, 7)], [Some(Msat(100_000_000)), Some(Msat(7))]);

@@ -2,7 +2,7 @@
 
 use super::view;
 use crate::handlers::native::invoices::page_size;
-use crate::handlers::native::search::{Filter, number_before};
+use crate::handlers::native::search::Filter;
 use crate::handlers::shared::RpcResult;
 use crate::handlers::shared::context::Context;
 use crate::handlers::shared::error::ApiError;
@@ -11,7 +11,7 @@ use crate::handlers::shared::payment_events::{BATCH, events};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use mux_proto::mux::v1::{self, OutgoingPaymentState};
-use mux_raft::archive::ScopedCell;
+use mux_raft::archive::{InvoiceOrder, InvoicePage, RecordState, ScopedCell, Selection};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{PaymentHash, Scope};
@@ -19,8 +19,8 @@ use muxd_replica::sending::not_reconciled;
 use std::sync::Arc;
 use tonic::{Response, Status};
 
-/// The number of events that one page of a filtered listing examines.
-const SCAN_MAX: usize = 4_000;
+/// The number of payments that one page of a filtered listing examines.
+const SCAN_MAX: usize = 2_000;
 
 /// Returns the latest payment of a hash by a linearizable read.
 pub(super) async fn find(context: &Context, hash: &[u8]) -> Result<OutgoingPayment, ApiError> {
@@ -63,55 +63,25 @@ pub(in crate::handlers) async fn scan(
         name => Scope::Application(context.application_named(name)?),
     };
     let limit = page_size(request.limit);
-    let (last, wanted) = (request.before_index.wrapping_sub(1), request.state());
-    let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight || !request.reference.is_empty() {
-        let reference = request.reference.clone();
-        let all = if reference.is_empty() {
-            context.read_cluster(|state| state.scoped(scope).payments_in_flight().cloned().collect())
-        } else {
-            context.read_page(scope, false, move |cell| cell.payments_with_reference(&reference)).await??
-        };
-        let mut events =
-            Vec::from_iter(all.into_iter().filter(|one| one.index <= last).map(|one| (one.index, one)));
-        events.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
-        (events, false)
+    let wanted = request.state();
+    let page = InvoicePage::following(InvoiceOrder::Payments, request.before_index, true, limit + 1);
+    let scan = PaymentScan { filter, wanted, page };
+    let (mut found, reached) = if request.reference.is_empty() {
+        context.read_page(scope, scan.filter.is_search(), move |cell| scan.run(cell)).await?
     } else {
-        let is_filtered =
-            wanted != OutgoingPaymentState::Unspecified || request.to_ms != 0 || filter.is_search();
-        // A payment has two events.
-        let scan = if is_filtered { SCAN_MAX } else { 2 * limit + BATCH };
-        let end_ms = filter.end_ms().filter(|_| request.before_index == 0);
-        let read = context.read_page(scope, filter.is_search(), move |cell| {
-            let last = end_ms.map_or(Ok(last), |end_ms| sequence_before(cell, end_ms))?;
-            cell.payment_events(1..=last, true, scan)
-        });
-        let events = read.await?;
-        // The log time never decreases, so a payment that started before the period ends the search.
-        let is_past =
-            events.iter().any(|(sequence, one)| *sequence == one.index && filter.is_past(one.created_at_ms));
-        let is_cut = events.len() == scan && !is_past;
-        (events, is_cut)
+        let read = move |cell: ScopedCell<'_>| {
+            Ok(cell.payments_with_reference(&request.reference)?.map(|mut all| {
+                all.retain(|payment| page.contains(payment.index) && scan.includes(payment));
+                all.sort_by_key(|payment| std::cmp::Reverse(payment.index));
+                all
+            }))
+        };
+        (context.read_page(scope, false, read).await??, None)
     };
-    let mut next_before_index = events.last().filter(|_| is_cut).map_or(0, |(sequence, _)| *sequence);
-    let oldest = events.iter().rfind(|(sequence, payment)| *sequence == payment.index);
-    let mut reached_ms = oldest.filter(|_| is_cut).map_or(0, |(_, payment)| payment.created_at_ms);
-    let starts = events.into_iter().filter(|(sequence, payment)| *sequence == payment.index);
-    let mut found: Vec<_> = starts
-        .map(|(_, payment)| payment)
-        .filter(|payment| filter.covers(payment.created_at_ms))
-        .filter(|payment| wanted == OutgoingPaymentState::Unspecified || view::state(payment) == wanted)
-        .collect();
-    if filter.is_search() {
-        // Decoding thousands of payment requests takes too long for an async thread.
-        let matching =
-            found.into_iter().filter(move |payment| filter.matches_payment(payment)).take(limit + 1);
-        found = context.console_work(move |_, _| Ok(matching.collect::<Vec<_>>())).await?;
-    }
-    if found.len() > limit {
-        found.truncate(limit);
-        (next_before_index, reached_ms) =
-            found.last().map_or((0, 0), |payment| (payment.index, payment.created_at_ms));
-    }
+    let last_shown =
+        found.get(limit - 1).filter(|_| found.len() > limit).map(|one| (one.index, one.created_at_ms));
+    let (next_before_index, reached_ms) = last_shown.or(reached).unwrap_or_default();
+    found.truncate(limit);
     Ok(v1::ListOutgoingPaymentsResponse {
         payments: views(context, &found),
         next_before_index,
@@ -119,23 +89,70 @@ pub(in crate::handlers) async fn scan(
     })
 }
 
+/// A query for one filtered page of payments, newest first.
+struct PaymentScan {
+    filter: Filter,
+    wanted: OutgoingPaymentState,
+    page: InvoicePage,
+}
+
+impl PaymentScan {
+    fn includes(&self, payment: &OutgoingPayment) -> bool {
+        (self.wanted == OutgoingPaymentState::Unspecified || view::state(payment) == self.wanted)
+            && self.filter.covers(payment.created_at_ms)
+            && self.filter.matches_payment(payment)
+    }
+
+    /// Returns at least a full page or all that match, or else the index and the time of the last payment that it examined.
+    fn run(
+        &self,
+        cell: ScopedCell<'_>,
+    ) -> Result<(Vec<OutgoingPayment>, Option<Position>), ArchiveUnreadable> {
+        let states = match self.wanted {
+            OutgoingPaymentState::Unspecified => vec![RecordState::Paid, RecordState::Failed],
+            OutgoingPaymentState::Succeeded => vec![RecordState::Paid],
+            OutgoingPaymentState::Failed => vec![RecordState::Failed],
+            OutgoingPaymentState::InFlight => {
+                let all = cell.read(|state| Vec::from_iter(state.payments_in_flight().cloned()));
+                let mut found = Vec::from_iter(
+                    all.into_iter().filter(|one| self.page.contains(one.index) && self.includes(one)),
+                );
+                found.sort_by_key(|payment| std::cmp::Reverse(payment.index));
+                return Ok((found, None));
+            }
+        };
+        let (selection, mut found) = (Selection::States(states, self.filter.span()), Vec::new());
+        let (mut page, mut examined) = (self.page, 0);
+        loop {
+            let batch = cell.select_payments(page, &selection)?;
+            let Some(reached) = batch.last().map(|last| (last.index, last.created_at_ms)) else {
+                return Ok((found, None));
+            };
+            (page, examined) = (
+                InvoicePage { limit: page.limit.max(BATCH), ..page.after(reached.0) },
+                examined + batch.len(),
+            );
+            found.extend(batch.into_iter().filter(|payment| self.includes(payment)));
+            // The log time never decreases, so a payment that started before the period ends the search.
+            if found.len() >= self.page.limit || self.filter.is_past(reached.1) {
+                return Ok((found, None));
+            }
+            if examined >= SCAN_MAX {
+                return Ok((found, Some(reached)));
+            }
+        }
+    }
+}
+
+/// The index of a payment, and the log time of its start.
+type Position = (u64, u64);
+
 pub(in crate::handlers) fn views(
     context: &Context,
     payments: &[OutgoingPayment],
 ) -> Vec<v1::OutgoingPayment> {
     let doubts = context.sender.doubts();
     payments.iter().map(|payment| view::payment(context, payment, &doubts)).collect()
-}
-
-/// Returns the sequence number after which all payments started at or after `time_ms`.
-fn sequence_before(cell: ScopedCell<'_>, time_ms: u64) -> Result<u64, ArchiveUnreadable> {
-    number_before(time_ms, cell.unscoped().read(State::payment_sequence), |after| {
-        let next = cell.payment_events(after + 1..=u64::MAX, false, 1)?.pop();
-        Ok(next.map(|(sequence, payment)| {
-            let end = payment.end.as_ref().filter(|end| end.sequence == sequence);
-            (sequence, end.map_or(payment.created_at_ms, |end| end.time_ms))
-        }))
-    })
 }
 
 pub(super) async fn subscribe(

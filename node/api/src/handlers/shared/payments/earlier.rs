@@ -12,6 +12,7 @@ use mux_raft::machine::applications::takeovers::NodeScan;
 use mux_raft::types::{LogTimeMs, PaymentHash};
 use muxd_replica::sending::records::tag_of;
 use muxd_replica::sending::{START_WITHIN, Started};
+use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
@@ -35,9 +36,12 @@ fn former_node(context: &Context) -> Option<(NodeScan, LogTimeMs)> {
 pub(crate) async fn payout(
     context: &Context,
     hash: PaymentHash,
+    within: Duration,
 ) -> Result<Option<(Payment, Streaming<Payment>)>, ApiError> {
     let Some((scan, _)) = former_node(context) else { return Ok(None) };
-    let found = match Box::pin(async { OldNode::reach(context, scan.node)?.track(hash).await }).await {
+    let asked =
+        timeout(within, Box::pin(async { OldNode::reach(context, scan.node)?.track(hash).await })).await;
+    let found = match asked.unwrap_or_else(|_| Err(ApiError::Unavailable(SILENT.into()))) {
         // The cluster has adopted what an exclusive node has paid.
         Err(_) if context.read_cluster(|state| state.sending.is_exclusive(&scan.node)) => None,
         found => found?,
@@ -47,20 +51,27 @@ pub(crate) async fn payout(
 }
 
 /// Refuses a request whose hash has such a payment. A node that is down does not hold up the invoices that were issued later.
-pub(crate) async fn require_unsent(context: &Context, payment_request: &str, hash: &[u8]) -> Result<(), Status> {
+pub(crate) async fn require_unsent(
+    context: &Context,
+    payment_request: &str,
+    hash: &[u8],
+) -> Result<(), Status> {
     let Some(id) = context.scope().application() else { return Ok(()) };
     // This replica may not have applied the takeover yet. An application with invoices cannot begin one.
-    if context.read(|own| own.unscoped().applications.takeovers.of(id).is_none() && own.invoice_counts().is_empty()) {
+    if context
+        .read(|own| own.unscoped().applications.takeovers.of(id).is_none() && own.invoice_counts().is_empty())
+    {
         let barrier = timeout(START_WITHIN, context.consensus.read_barrier()).await;
-        barrier.map_err(|_| Status::unavailable("timed out waiting for a quorum"))?.map_err(ApiError::from)?;
+        barrier
+            .map_err(|_| Status::unavailable("timed out waiting for a quorum"))?
+            .map_err(ApiError::from)?;
     }
     let Some((_, until_ms)) = former_node(context) else { return Ok(()) };
     let Some(hash) = hash_of(context, payment_request, hash) else { return Ok(()) };
     let is_later = parse(context.config.network, payment_request).is_ok_and(|invoice| {
         is_issued_after(invoice.data.timestamp.as_unix_timestamp(), until_ms, context.wiring.clock.wall_ms())
     });
-    let found = timeout(START_WITHIN / if is_later { 6 } else { 2 }, payout(context, hash)).await;
-    let found = found.unwrap_or_else(|_| Err(ApiError::Unavailable(SILENT.into())));
+    let found = payout(context, hash, START_WITHIN / if is_later { 6 } else { 2 }).await;
     match found.map(|found| found.map(|(earlier, _)| earlier.status())) {
         Ok(None | Some(PaymentStatus::Failed)) => Ok(()),
         Ok(Some(PaymentStatus::Succeeded)) => Err(already_sent(&Started::Paid)),

@@ -1,18 +1,52 @@
 //! Waits for the end of an outgoing payment, and reports it.
 
-use crate::handlers::shared::context::Context;
+use crate::handlers::shared::context::{Context, PaymentWaiters};
+use mux_raft::consensus::Consensus;
 use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::types::PaymentHash;
 use muxd_access::audit::CallRecord;
 use muxd_common::task;
 use muxd_replica::sending::Started;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-/// After this long, a waiting call checks the state only at [`SLOW_INTERVAL`], and no longer after every entry.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
-const SLOW_INTERVAL: Duration = Duration::from_millis(50);
+/// Wakes the calls whose payments have ended. Thousands may wait, so they do not each watch the Raft log.
+async fn wake_waiters(consensus: Arc<dyn Consensus>, waiters: Arc<PaymentWaiters>) {
+    let (mut applied, mut seen) = (consensus.state().watch(), None);
+    loop {
+        consensus.state().read(|state| {
+            let mut waiters = waiters.lock();
+            if seen.replace(state.payment_sequence()) != Some(state.payment_sequence()) && !waiters.is_empty()
+            {
+                let mut open =
+                    Vec::from_iter(state.sending.payments_in_flight().map(|payment| payment.index));
+                open.sort_unstable();
+                waiters.retain(|index, _| open.binary_search(index).is_ok());
+            }
+        });
+        // `consensus` keeps the sender alive, so this cannot fail.
+        let _ = applied.changed().await;
+    }
+}
+
+/// Waits until a payment is no longer in flight.
+async fn has_ended(context: &Context, hash: PaymentHash, index: u64) {
+    let waiters = context.payment_waiters.get_or_init(|| {
+        let waiters = Arc::<PaymentWaiters>::default();
+        task::spawn(
+            context.stop().run_until_cancelled_owned(wake_waiters(context.consensus(), Arc::clone(&waiters))),
+        );
+        waiters
+    });
+    // The payment cannot end while the state is locked.
+    let open = context.read_cluster(|state| {
+        let is_open = state.sending.payments_with_hash(&hash).any(|open| open.index == index);
+        is_open.then(|| waiters.lock().entry(index).or_default().subscribe())
+    });
+    if let Some(mut open) = open {
+        let _closed = open.changed().await;
+    }
+}
 
 /// Waits until a payment has ended. With `needs_quorum`, gives up if this replica loses its quorum.
 pub(crate) async fn final_state(
@@ -23,24 +57,12 @@ pub(crate) async fn final_state(
     if payment.end.is_some() {
         return Ok(payment);
     }
-    let (hash, index, started) = (payment.hash, payment.index, Instant::now());
-    let ended = async {
-        let mut applied = context.applied();
-        while context
-            .read_cluster(|state| state.sending.payments_with_hash(&hash).any(|open| open.index == index))
-        {
-            if started.elapsed() > SLOW_AFTER {
-                sleep(SLOW_INTERVAL).await;
-            }
-            // The context keeps the sender alive, so this cannot fail.
-            let _ = applied.changed().await;
-        }
-    };
+    let (hash, index) = (payment.hash, payment.index);
     let interrupted =
         |why| Status::unavailable(format!("{why}; the payment continues: track it at another replica"));
     tokio::select! {
         biased;
-        () = ended => {}
+        () = has_ended(context, hash, index) => {}
         () = context.stop.cancelled() => return Err(interrupted("this replica is shutting down")),
         _ = context.quorum_lost(), if needs_quorum => return Err(interrupted("this replica has no quorum or is behind")),
     }
