@@ -195,6 +195,9 @@ async fn receive(network: &Network, store: &ReplicaClient) -> u64 {
     assert!(payment.succeeded(), "{payment:?}");
     assert_eq!(front_nodes_of(&network.wait_state(hash_of(&large), InvoiceState::Settled).await), nodes);
 
+    if !network.backend.carries_holds() {
+        return amount_msat;
+    }
     network.step("one accepted hold invoice is settled, and another is cancelled");
     for settles in [true, false] {
         let preimage = Preimage(rand::random());

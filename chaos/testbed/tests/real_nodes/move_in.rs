@@ -196,7 +196,8 @@ async fn repeat_while_the_node_is_down(network: &mut Network, shop: &rpc::Client
     };
     let by_hash = Order { request, ..payout.clone() };
     let codes = || async {
-        let request = PayRequest { destination: payout.request.payment_request.clone(), ..Default::default() };
+        let request =
+            PayRequest { destination: payout.request.payment_request.clone(), ..Default::default() };
         let paid: Result<OutgoingPayment, Status> = shop.call("/mux.v1.SendingService/Pay", request).await;
         [paid.err(), payout.send(shop).await.err(), by_hash.send(shop).await.err()]
             .map(|error| error.map(|status| status.code()))
@@ -205,8 +206,10 @@ async fn repeat_while_the_node_is_down(network: &mut Network, shop: &rpc::Client
     assert_eq!(codes().await, [Some(Code::Unavailable); 3]);
     assert_eq!(payout.track(shop).await.unwrap_err().code(), Code::Unavailable);
     network.fronts[0].restart().await;
-    wait_until("the node answers again", || async { (codes().await == [Some(Code::AlreadyExists); 3]).then_some(()) })
-        .await;
+    wait_until("the node answers again", || async {
+        (codes().await == [Some(Code::AlreadyExists); 3]).then_some(())
+    })
+    .await;
     assert!(super::payouts::payments(shop).await.is_empty());
 }
 
