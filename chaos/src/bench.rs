@@ -6,6 +6,7 @@
 //! * `compare`, `zones`, `idle`, `latency`, `throughput` (with `invoices`), `failover`, `stability`, `restart`, `clients`,
 //!   `api`, `history`, `lost_disk` (with `catch_up`), `open`, `applications`, `offers`, `proxy` and `receipts` are the measurements.
 //! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
+//! * `features` times every feature at two sizes.
 //! * `real_lnd` compares the cluster with plain LND, on real nodes.
 //! * `console` prepares a cluster for a measurement in a browser.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
@@ -19,6 +20,7 @@ mod compare;
 mod console;
 mod drive;
 mod failover;
+mod features;
 mod firewall;
 mod generator;
 mod hints;
@@ -53,6 +55,7 @@ pub use clients::ClientResults;
 pub use compare::{ServerResults, ServerRound};
 pub use drive::PaymentCounts;
 pub use failover::FailoverResults;
+pub use features::{FeatureFigure, FeatureResults, FeatureRun};
 pub use firewall::{CallTimes, FirewallCalls, FirewallMemory, FirewallResults};
 pub use hints::{HintComparison, HintResults, HintRuleStats};
 pub use history::{HistoryResults, ReplicaUsage, RestartResult, UsageSample};
@@ -160,10 +163,11 @@ async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
     run_if_selected!(Offers, offers, offers);
     run_if_selected!(Proxy, proxy, proxy);
     run_if_selected!(Receipts, receipts, receipts);
+    run_if_selected!(Features, features, features);
     report.print(&progress);
     if options.json {
         let json = serde_json::to_string(&report)?;
         progress.print(&json);
     }
-    Ok(())
+    report.features.as_ref().map_or(Ok(()), FeatureResults::check)
 }

@@ -65,7 +65,8 @@ pub struct BenchOptions {
     /// Number of idle clients in `clients`, or of subscriptions in `api`.
     #[arg(long, global = true, value_name = "N", default_value_t = 5_000)]
     pub clients: usize,
-    /// Number of settled invoices in `history`, `lost-disk`, `applications` and `console`, or of open invoices in `open`.
+    /// Number of settled invoices in `history`, `lost-disk`, `applications` and `console`, of open invoices in `open`, or of all
+    /// invoices in `features`.
     #[arg(long, global = true, value_name = "N", default_value_t = 1_000_000)]
     pub invoices: usize,
     /// Number of payments for each rule and scenario in `hints`. `real-lnd` makes half as many per round and set-up.
@@ -85,6 +86,15 @@ pub struct BenchOptions {
     /// with plain LND. Needs `taskset` on the PATH.
     #[arg(long, global = true)]
     pub separate_cores: bool,
+    /// Make `real-lnd` run the front nodes on SQLite instead of bbolt.
+    #[arg(long, global = true)]
+    pub sqlite: bool,
+    /// Make `real-lnd` send all payments over one channel.
+    #[arg(long, global = true)]
+    pub one_channel: bool,
+    /// Make `features` also time the calls of real LND with as many invoices. Needs what `real-lnd` needs.
+    #[arg(long, global = true)]
+    pub with_lnd: bool,
     /// Make `compare` write a plot of latency against load to this SVG file.
     #[arg(long, global = true, value_name = "FILE")]
     pub plot: Option<PathBuf>,
@@ -137,6 +147,8 @@ pub enum Measurement {
     Applications,
     /// Measure the time to answer an invoice request, and payments during 1,000 junk requests per second at one proxy.
     Offers,
+    /// Time every feature through each of its interfaces with 10,000 invoices and with --invoices, and print the growth.
+    Features,
     /// Compare the cluster with plain LND on real nodes. Needs btcd on the PATH, and LND 0.22 there or in
     /// `MUX_TEST_LND_0_22`. Exits with code 3 without them.
     RealLnd,

@@ -130,7 +130,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     Ok(OfferResults { request, floods: floods.map(Flood::into_results).into(), sustained_bytes })
 }
 
-async fn time_requests(wallet: &mut OfferWallet, offer: &str, count: usize) -> Result<Quantiles> {
+pub(super) async fn time_requests(wallet: &mut OfferWallet, offer: &str, count: usize) -> Result<Quantiles> {
     let mut samples_us = Vec::new();
     for _ in 0..count {
         let request = wallet.prepare(offer, 1, "")?;

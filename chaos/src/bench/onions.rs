@@ -81,7 +81,8 @@ impl OnionBuilder {
             let hint = samples.iter().flat_map(|sample| &sample.hints).find(|hint| hint.front == lnd.node);
             let hint =
                 hint.with_context(|| format!("no invoice has a route hint for {}", lnd.alias))?.clone();
-            let channels = lnd.state().await?.channels.iter().map(|channel| channel.chan_id).collect();
+            let inbound = lnd.state().await?.channels.into_iter().filter(|channel| channel.remote_msat > 0);
+            let channels = inbound.map(|channel| channel.chan_id).collect();
             height = lnd.peer.height().await?;
             routes.push(FrontNodeRoute { hint, channels });
         }

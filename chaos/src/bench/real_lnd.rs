@@ -18,7 +18,7 @@ use figures::{Figures, ratios, summarize};
 use futures::{StreamExt as _, TryStreamExt as _};
 use interceptor::TrivialInterceptor;
 use meter::{Usage, increase};
-use mux_testbed::real::LND_0_22;
+use mux_testbed::real::{LND_0_22, SQLITE};
 use network::{AMOUNT_SAT, CHANNELS, Network, PAYMENTS_MAX, Payment};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Instant};
@@ -55,10 +55,17 @@ pub struct RealLndResults {
 
 impl RealLndResults {
     pub(super) fn settings(&self) -> Vec<(&'static str, String)> {
-        let Plan { rounds, payments, window, samples } = self.plan;
+        let Plan { rounds, payments, window, samples, channels, is_sqlite } = self.plan;
+        let store = if is_sqlite { "SQLite" } else { "bbolt" };
         let cores = self.separate_cores.as_ref();
         vec![
-            ("LND", format!("{}, 2 payers and 3 front nodes, {CHANNELS} channels", self.lnd_version)),
+            (
+                "LND",
+                format!(
+                    "{}, 2 payers and 3 front nodes on {store}, {channels} busy channels",
+                    self.lnd_version
+                ),
+            ),
             ("cluster", "3 replicas, 3 proxies with standbys, stored invoices of an application".into()),
             ("cores", cores.map_or_else(|| "shared by all processes".to_owned(), SeparateCores::to_string)),
             ("rounds", rounds.to_string()),
@@ -76,6 +83,8 @@ struct Plan {
     payments: usize,
     window: usize,
     samples: usize,
+    channels: usize,
+    is_sqlite: bool,
 }
 
 impl Plan {
@@ -88,11 +97,12 @@ impl Plan {
         let [payments, samples] = [payments, samples].map(|count| count.max(1).next_multiple_of(CHANNELS));
         let window = options.window.unwrap_or(WINDOW);
         ensure!((1..=WINDOW_MAX).contains(&window), "--window must be between 1 and {WINDOW_MAX}");
+        let channels = if options.one_channel { 1 } else { CHANNELS };
         ensure!(
-            rounds.saturating_mul(SET_UPS * (WARM_UP + payments + samples)) <= PAYMENTS_MAX,
-            "the channels can carry {PAYMENTS_MAX} payments in all: lower --rounds, --payments or --samples"
+            rounds.saturating_mul(SET_UPS * (WARM_UP + payments + samples)) <= channels * PAYMENTS_MAX,
+            "a channel can carry {PAYMENTS_MAX} payments in all: lower --rounds, --payments or --samples"
         );
-        Ok(Self { rounds, payments, window, samples })
+        Ok(Self { rounds, payments, window, samples, channels, is_sqlite: options.sqlite })
     }
 }
 
@@ -105,7 +115,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
         std::path::absolute(options.dir.as_deref().unwrap_or_else(|| temporary.path()))?.join("real-lnd");
     ensure!(!dir.exists(), "{} already exists: choose another --dir", dir.display());
     progress.say(format!("real-lnd: starting five nodes of {}, and opening channels.", lnd.display()));
-    let network = Box::pin(Network::start(&dir)).await?;
+    let network = Box::pin(Network::start(&dir, if plan.is_sqlite { SQLITE } else { &[] })).await?;
     let (mut plain, mut intercepted, mut cluster) = (Vec::new(), Vec::new(), Vec::new());
     for round in 1..=plan.rounds {
         // LND's databases grow, so the set-ups take turns at going first.
@@ -164,7 +174,7 @@ struct Run<'a> {
 impl Run<'_> {
     async fn measure(self) -> Result<Figures> {
         let total = WARM_UP + self.plan.payments + self.plan.samples;
-        let mut payments = self.network.prepare(self.payee, total).await?;
+        let mut payments = self.network.prepare(self.payee, total, self.plan.channels).await?;
         let (single, loaded) = (payments.split_off(total - self.plan.samples), payments.split_off(WARM_UP));
         send(payments, self.plan.window).await?;
         self.wait_settled(WARM_UP).await?;

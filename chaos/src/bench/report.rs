@@ -1,6 +1,7 @@
 //! The benchmark report, printed as Markdown tables and as one line of JSON.
 
 mod applications;
+mod features;
 mod firewall;
 mod hints;
 mod offers;
@@ -9,10 +10,10 @@ mod real_lnd;
 
 use super::{
     ApiResults, ApplicationResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults,
-    FailoverResults, FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults,
-    LostDiskResults, OfferResults, OpenInvoiceResults, ProxyResults, Quantiles, RealLndResults,
-    ReceiptResults, RestartResult, RollingRestartResults, SaturationResults, ServerResults, StabilityResults,
-    ThroughputResults, UsageSample, ZoneResults, setup,
+    FailoverResults, FeatureResults, FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults,
+    LatencyResults, LostDiskResults, OfferResults, OpenInvoiceResults, ProxyResults, Quantiles,
+    RealLndResults, ReceiptResults, RestartResult, RollingRestartResults, SaturationResults, ServerResults,
+    StabilityResults, ThroughputResults, UsageSample, ZoneResults, setup,
 };
 use crate::progress::ProgressLog;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
@@ -84,6 +85,9 @@ pub struct BenchReport {
     /// Results of `bench offers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offers: Option<OfferResults>,
+    /// Results of `bench features`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub features: Option<FeatureResults>,
     /// Results of `bench real-lnd`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub real_lnd: Option<RealLndResults>,
@@ -132,6 +136,7 @@ impl BenchReport {
         if let Some(open) = &self.open {
             print_open(progress, open);
         }
+        self.features.iter().for_each(|results| features::print(progress, results));
         self.offers.iter().for_each(|results| offers::print(progress, results));
         self.applications.iter().for_each(|results| applications::print(progress, results));
         if let Some(proxy) = &self.proxy {

@@ -7,7 +7,7 @@ mod programs;
 pub mod rpc;
 
 pub use chain::Chain;
-pub use lnd::{FRONT_NODE, Lnd};
+pub use lnd::{FRONT_NODE, Lnd, SQLITE};
 pub use peer::Peer;
 pub use programs::{LND_0_22, Release, on_path};
 

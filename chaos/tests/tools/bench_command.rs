@@ -318,3 +318,15 @@ fn separate_cores_are_refused_without_taskset_or_with_one_cpu() {
         assert!(errors.contains(expected), "{errors}");
     }
 }
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn every_feature_is_timed_at_two_sizes() {
+    let features = &bench(&["features", "--quick", "--json"])["features"];
+    let names = |size: &str| {
+        Vec::from_iter(features[size]["figures"].as_array().unwrap().iter().map(|one| one["name"].clone()))
+    };
+    assert!(names("large").starts_with(&names("small")));
+    assert!(names("large").len() > 100 && names("large").contains(&"adding a replica".into()));
+    assert!(count(&features["small"], "invoices") < count(&features["large"], "invoices"));
+}

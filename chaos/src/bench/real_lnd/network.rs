@@ -13,8 +13,8 @@ pub(super) const NETWORK: &str = "simnet";
 pub(super) const CHANNELS: usize = 6;
 pub(super) const AMOUNT_SAT: i64 = 2_000;
 
-/// Number of payments that the channels can carry. A tenth of the capacity remains for reserves and fees.
-pub(super) const PAYMENTS_MAX: usize = CHANNELS * (CAPACITY * 9 / 10 / AMOUNT_SAT) as usize;
+/// Number of payments that one channel can carry. A tenth of the capacity remains for reserves and fees.
+pub(super) const PAYMENTS_MAX: usize = (CAPACITY * 9 / 10 / AMOUNT_SAT) as usize;
 
 pub(super) struct Network {
     pub(super) payers: Vec<Lnd>,
@@ -23,7 +23,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) async fn start(dir: &Path) -> Result<Self> {
+    pub(super) async fn start(dir: &Path, store: &[&str]) -> Result<Self> {
         let mut chain = Chain::start(NETWORK, dir, "btcd", None).await?;
         let mut miner = Lnd::start(LND_0_22, Duration::ZERO, dir, "payer-1", &chain, &[]).await?;
         miner.become_miner(&mut chain).await?;
@@ -32,7 +32,10 @@ impl Network {
         for name in ["alice", "bob", "carol"] {
             // Both set-ups can use these flags. `--requireinterceptor` affects only forwards, because a link settles
             // the node's own invoices without the switch (`processExitHop` in htlcswitch/link.go).
-            fronts.push(Lnd::start(LND_0_22, Duration::ZERO, dir, name, &chain, FRONT_NODE).await?);
+            fronts.push(
+                Lnd::start(LND_0_22, Duration::ZERO, dir, name, &chain, &[FRONT_NODE, store].concat())
+                    .await?,
+            );
         }
         let network = Self { payers: vec![miner, second], fronts, chain };
         network.fund().await?;
@@ -85,10 +88,15 @@ impl Network {
         Ok(())
     }
 
-    /// Creates invoices, and assigns them to the channels in turn.
-    pub(super) async fn prepare(&self, payee: Payee<'_>, count: usize) -> Result<Vec<Payment>> {
+    /// Creates invoices, and assigns them to the first `channels` in turn.
+    pub(super) async fn prepare(
+        &self,
+        payee: Payee<'_>,
+        count: usize,
+        channels: usize,
+    ) -> Result<Vec<Payment>> {
         let mut routes = Vec::new();
-        for (payer, front) in self.pairs() {
+        for (payer, front) in self.pairs().take(channels) {
             let channel = payer.channels().await?.into_iter().find(|one| one.remote_pubkey == front.pubkey);
             routes.push((payer, front, channel.context("a channel has closed")?.chan_id));
         }

@@ -23,6 +23,9 @@ pub const FRONT_NODE: &[&str] = &[
     "--grpc.server-ping-timeout=5s",
 ];
 
+/// LND flags for its SQLite store.
+pub const SQLITE: &[&str] = &["--db.backend=sqlite", "--db.use-native-sql"];
+
 /// A running LND.
 #[derive(derive_more::Deref)]
 pub struct Lnd {
