@@ -6,7 +6,7 @@
 
 mod calls;
 
-pub(crate) use calls::share_replica;
+pub(crate) use calls::{RunningPlace, share_replica};
 
 use mux_raft::consensus::Consensus;
 use mux_raft::types::{ApplicationId, LogIndex};

@@ -11,9 +11,10 @@ use mux_raft::network::InboundConnectionInfo;
 use muxd_access::grpc_timeout::{shorten_timeout, timeout_of};
 use muxd_access::macaroon::ApplicationCaller;
 use muxd_access::rpc::{self, Rpc};
+use parking_lot::Mutex;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
@@ -52,16 +53,29 @@ impl CallKind {
     }
 }
 
+/// A request's handle to its place among the running calls of its application.
+#[derive(Clone)]
+pub(crate) struct RunningPlace(Weak<Mutex<Option<OwnedSemaphorePermit>>>);
+
+impl RunningPlace {
+    /// Frees the place of a call that only waits from now on. It still counts as open.
+    pub(crate) fn leave<T>(request: &tonic::Request<T>) {
+        if let Some(permit) = request.extensions().get::<Self>().and_then(|place| place.0.upgrade()) {
+            *permit.lock() = None;
+        }
+    }
+}
+
 /// A call that counts towards its application's share until its response has been sent.
 struct OpenCall {
     share: Arc<ApplicationShare>,
     kind: CallKind,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
 }
 
 impl OpenCall {
     fn begin(share: Arc<ApplicationShare>, kind: CallKind) -> Result<Self, Status> {
-        let call = Self { share, kind, permit: None };
+        let call = Self { share, kind, permit: Arc::default() };
         let count = |open: &super::OpenCalls| open.get(kind as usize).map(|open| open.fetch_add(1, Relaxed));
         match count(&call.share.open).zip(count(&call.share.common.open)) {
             Some((own, all)) if !is_within_share(own, all, OPEN_CALLS_SHARED) => Err(refuse(
@@ -80,7 +94,8 @@ impl OpenCall {
             IS_ESSENTIAL.sync_scope(true, || share.charge(CALL_TIME));
             _ = timeout(patience, IS_ESSENTIAL.scope(true, share.delay())).await;
             if is_large_list {
-                self.permit = Arc::clone(&share.lists).acquire_owned().await.ok();
+                let permit = Arc::clone(&share.lists).acquire_owned().await.ok();
+                self.permit = Arc::new(Mutex::new(permit));
             }
             return Ok(());
         }
@@ -99,7 +114,8 @@ impl OpenCall {
         };
         let why =
             "the application is using more than its share of this replica: make fewer calls, and retry later";
-        self.permit = timeout(patience, turn).await.map_err(|_| refuse("time", why.into()))?;
+        let permit = timeout(patience, turn).await.map_err(|_| refuse("time", why.into()))?;
+        self.permit = Arc::new(Mutex::new(permit));
         Ok(())
     }
 
@@ -173,6 +189,7 @@ pub(crate) async fn share_replica(
         return refusal.into_http();
     }
     shorten_timeout(request.headers_mut(), arrived.elapsed());
+    request.extensions_mut().insert(RunningPlace(Arc::downgrade(&call.permit)));
     let response = call.timed(next.run(request)).await;
     // A response with the status in its headers must have no body.
     if response.headers().contains_key(Status::GRPC_STATUS) {

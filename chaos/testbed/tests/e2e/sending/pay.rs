@@ -282,3 +282,25 @@ async fn slow_after_a_restore_without_the_log_unknown_keys_wait_for_the_operator
     pay_successfully(world.spender(0), new).await;
     assert_eq!((server.issued().len(), count_payouts(&world).await), (3, (3, 0)));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the calls' deadline in real time; the stage `long-tests` runs it"]
+async fn slow_payouts_do_not_take_the_places_of_an_applications_other_calls() {
+    let server = LnurlServer::start().await;
+    let world = Box::pin(start_cluster(&server, 1)).await;
+    let (client, request) = (world.add_paying_app("desk").await, payout(&server.lnurl("tips"), "held"));
+    world.hold_htlcs(true).await;
+    let first = tokio::spawn(pay(client.clone(), request.clone()));
+    wait_until("the HTLC is sent", || async { (count_payouts(&world).await == (0, 1)).then_some(()) }).await;
+
+    world.step("more calls wait for the payment than the application may run at once");
+    let repeats = (0..300).map(|_| {
+        let (mut sending, mut call) = (client.sending.clone(), tonic::Request::new(request.clone()));
+        call.set_timeout(std::time::Duration::from_secs(12));
+        Box::pin(async move { sending.pay(call).await })
+    });
+    for repeat in join_all(repeats).await {
+        assert_eq!(repeat.unwrap().into_inner().state(), OutgoingPaymentState::InFlight);
+    }
+    first.abort();
+}

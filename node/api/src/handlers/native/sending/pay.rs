@@ -11,6 +11,7 @@ use crate::handlers::shared::identifiers::idempotency_key;
 use crate::handlers::shared::payments::earlier;
 use crate::handlers::shared::payments::order::order;
 use crate::handlers::shared::payments::outcome::{already_sent, audit, final_state, require_own};
+use crate::sharing::RunningPlace;
 use mux_proto::mux::v1::{self, PayRequest};
 use mux_proto::routerrpc::SendPaymentRequest;
 use mux_raft::machine::model::{Annotation, PayDetails, PaymentKey};
@@ -79,6 +80,8 @@ pub(super) async fn pay(
         },
     };
     record_payment_hash(&payment.hash);
+    // A payee can hold the payment for hours, which must not block the application's other calls.
+    RunningPlace::leave(&call);
     let ended = timeout_at(this.deadline, final_state(context, payment.clone(), true)).await;
     Ok(view::payment(context, &require_own(ended.unwrap_or(Ok(payment))?)?, &context.sender.doubts()))
 }
